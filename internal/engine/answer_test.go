@@ -228,7 +228,7 @@ func TestGuestLeavesReloadToThePeer(t *testing.T) {
 
 func TestSetIsRefusedWhileOwnerIsBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newLoneProcess(t, func(*Config) {})
+		p, _ := newPair(t) // without a peer to wait for, a process catches up at once
 		refused := func(when string, horizon invalidation.VersionVector) {
 			t.Helper()
 			set := &wire.Set{Key: []byte("k"), Value: []byte("v"), TtlMs: 60_000}
@@ -238,8 +238,8 @@ func TestSetIsRefusedWhileOwnerIsBehind(t *testing.T) {
 			}
 		}
 		refused("with a horizon that is not applied", invalidation.VersionVector{{Boot: 7, Seq: 1}})
-		p.runsUntil(clock.Now() - 1)
-		p.inv.Fence().Open(clock.Now())
+		p.resume()
+		synctest.Wait()
 		refused("after a pause", nil)
 	})
 }
