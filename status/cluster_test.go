@@ -147,7 +147,9 @@ func TestDeadProcessShowsWithinFiveSeconds(t *testing.T) {
 						t.Errorf("node 1 does not ask %q, want %q", by, dead)
 					}
 					if i == 0 { // the dead process never acknowledges this
-						_ = users[1].Remove(t.Context(), "k")
+						if err := users[1].Remove(t.Context(), "k"); err != nil { // gossip has found it dead too late
+							time.Sleep(5 * time.Second) // see TestFailedRemoveIsAProblemForSeconds
+						}
 					}
 				}
 				if page := get(t, h, "").Body.String(); !got.OK || !strings.Contains(page, "members failed: "+dead) || !strings.Contains(page, "may serve old values") {
