@@ -255,13 +255,20 @@ func (a *antiEntropy) syncStaggered(peers []string) {
 
 // syncRandom syncs with a random peer, and with a second one if that fails. Otherwise a process could pick
 // the one peer that it does not reach for seconds in a row.
+//
+// If neither answers, a process with a list tries more at once. It may be unlisted, and then has to reach a peer within
+// peers.RecentTime. The search that follows quietTime can come later (TestUnlistedProcessGetsRemovesAlthoughItListsDeadPeers).
 func (a *antiEntropy) syncRandom() {
-	peers := a.protocol.Recipients().Peers
+	p := a.protocol
+	peers, began := p.Recipients().Peers, clock.Now()
 	if len(peers) == 0 {
 		return
 	}
 	if i := rand.N(len(peers)); a.sync(peers[i]) != nil && len(peers) > 1 {
 		_ = a.sync(peers[(i+1)%len(peers)]) // the next second brings others
+		if len(peers) > 2 && p.peers.View().NeedsPolling() && p.isolation.isQuietSince(began) {
+			a.syncWidely()
+		}
 	}
 }
 

@@ -100,6 +100,14 @@ func (i *isolation) isSearching() bool {
 	return i.searched > 0
 }
 
+// isQuietSince reports whether the process has had no contact since a time, and will search if that goes on.
+func (i *isolation) isQuietSince(since int64) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	lost, contact := i.lostLocked(0)
+	return lost != nil && contact < since
+}
+
 // noteAnswer notes a sync that a peer has answered without knowing this process. That counts only as the first contact,
 // without which a process never takes itself for cut off.
 func (i *isolation) noteAnswer() {

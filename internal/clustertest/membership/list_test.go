@@ -14,6 +14,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // Processes whose lists are late: the lists of the others lack a new process, or still have a process that has left.
@@ -51,6 +52,39 @@ func TestUnlistedProcessGetsRemovesForTenSeconds(t *testing.T) {
 			}
 			if got, err := fresh.Cache.Get(t.Context(), key); got != want || err != nil {
 				t.Fatalf("%v after its start, Get in the new process = %q, %v; want %q", time.Since(began), got, err, want)
+			}
+		}
+	})
+}
+
+func TestUnlistedProcessGetsRemovesAlthoughItListsDeadPeers(t *testing.T) {
+	testtier.Slow(t)
+	testtier.Extra(t)
+	clustertest.InBubble(t, func(t *testing.T) {
+		var version atomic.Int64
+		nodes := make([]*clustertest.RealNode, 8)
+		for i := range nodes {
+			nodes[i] = clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{}, versioned(&version))
+		}
+		clustertest.SetPeers(t, nodes...)
+		clustertest.Settle()
+		member, unlisted := nodes[0], nodes[1]
+		for _, n := range nodes[2:] {
+			if err := n.Leave(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			n.Server.Close()
+		}
+		clustertest.SetPeers(t, member)
+
+		key := clustertest.KeyOwnedBy(t, unlisted.Cache, unlisted.Self().URL)
+		for began := time.Now(); time.Since(began) < 10*time.Minute; time.Sleep(100 * time.Millisecond) {
+			want := fmt.Sprint(version.Add(1))
+			if err := member.Cache.Remove(t.Context(), key); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := unlisted.Cache.Get(t.Context(), key); got != want || err != nil {
+				t.Fatalf("after %v off the list, Get = %q, %v; want %q", time.Since(began), got, err, want)
 			}
 		}
 	})
