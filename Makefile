@@ -76,7 +76,8 @@ race: ## run the quick tests in random order under the race detector; SHORT= add
 sequential := ^Test(PolicyAdapts|PolicyForgets|HeapMatches|ChargesMatch|LoopLarger|LoopHits|CacheMatchesMap|RecencyGrows|MovingSet
 sequential := $(sequential)|BusyCacheGetsBytes|ScanTakesLittle|MinorEntries|RemovePrefixRemovesOnlyKeysThat|RemovedEntriesFree
 sequential := $(sequential)|HottestOfCopies|HottestUses|VictimIsNot|EvictionChecks|SlabMatchesMap|PermanentEntries
-sequential := $(sequential)|RoundsWaitWithoutClosedLoops|ClosedLoopsKeepHalfOfTheirRate|PacingFollowsScript|BurstsShareRounds|FramesArriveHowever)
+sequential := $(sequential)|RoundsWaitWithoutClosedLoops|ClosedLoopsKeepHalfOfTheirRate|PacingFollowsScript|BurstsShareRounds|FramesArriveHowever
+sequential := $(sequential)|BusiestNodeIsNear|KeysOfAnyFormSpread|ProtectionCostsFills)
 
 # Tests of clusters build thousands of hash tables, which never change afterwards. Watching
 # that would double their time. The tests of consistenthash itself do watch it.
@@ -89,12 +90,13 @@ unwatched := -gcflags=$(hashing)=-race=false
 # context of the race detector, which two processors at a time corrupt (go.dev/issue/78156).
 # The detector finds as much with one. The other packages run one after the other, because
 # tests of real processes need a processor in time. On a busy machine, the largest package
-# takes longer than the ten minutes that go test allows by default.
+# takes longer than the ten minutes that go test allows by default. The detector would
+# also sleep for a second at the end of each package.
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	watched=$$(echo "$$packages" | sed -n '\|^$(hashing) |s/ .*//p'); \
 	bubbles=$$(echo "$$packages" | sed -n '\|^$(hashing) |d; /testing.synctest/s/ .*//p'); \
 	others=$$(echo "$$packages" | sed '\|^$(hashing) |d; /testing.synctest/d; s/ .*//'); \
-	run() { go test -race -vet=off -timeout 40m -shuffle=on -skip '$(sequential)' $(2) "$$@" || failed=1; }; failed=0; \
+	run() { GORACE="atexit_sleep_ms=0 $$GORACE" go test -race -vet=off -timeout 40m -shuffle=on -skip '$(sequential)' $(2) "$$@" || failed=1; }; failed=0; \
 	[ -z "$$bubbles" ] || run $(unwatched) -cpu 1 $$bubbles; \
 	[ -z "$$others" ] || run $(unwatched) -p 1 -cpu 2 $$others; \
 	[ -z "$$watched" ] || run $$watched; \

@@ -27,6 +27,7 @@ const (
 )
 
 func TestRegionStartsWhileAnotherIsDown(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := new(versions)
 		eu, asia, us := newRegion(t, db).start(usualRoundTrip), newRegion(t, db).start(usualRoundTrip), newRegion(t, db)
@@ -78,6 +79,7 @@ func TestCanceledRequestStillRemovesInOtherRegion(t *testing.T) {
 }
 
 func TestRemovalThatFailsInCutBetweenRegionsIsLost(t *testing.T) {
+	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		db, eu, us, remotes := twoRegions(t, usualRoundTrip)
 		keys := []string{"in flight", "repeated", "lost"} // the network may deliver the first request after the cut

@@ -15,6 +15,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 	"github.com/peercache/peercache/status"
 )
 
@@ -45,6 +46,7 @@ func newOneWayCluster(t *testing.T, d clustertest.Discovery) (c *cachetest.Clust
 }
 
 func TestPageNamesFormerMemberThatFailsRemoves(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c, shutIn := newOneWayCluster(t, d)
 		users := cachetest.Caches[string](c, "users", nil, nil)

@@ -17,6 +17,7 @@ import (
 
 // The TTL begins when the load ends, however long that has taken, and whichever process has run it.
 func TestCopyExpiresWithItsEntry(t *testing.T) {
+	testtier.Slow(t)
 	const reader, owner, third = 0, 1, 2
 	for _, c := range []struct {
 		name             string

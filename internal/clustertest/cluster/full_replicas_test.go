@@ -392,6 +392,7 @@ func TestLoadsOfCrowdedCacheGetNoReplicas(t *testing.T) {
 
 // Only its owner reads a session, so that its replica is evicted.
 func TestLeaveOfFullCacheLosesNoMoreWithReplicas(t *testing.T) {
+	testtier.Slow(t)
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c := d.NewCluster(t, 3)
 		caches := cachetest.Caches[string](c, "sessions", nil, &peercache.Options{MaxBytes: 100 << 10, Replicas: 1})

@@ -115,6 +115,7 @@ func TestUnlistedOwnerIsAskedOnlyWhileItAnswers(t *testing.T) {
 
 // The sessions take 70 % of the memory. Each is read about once a minute, and set again if it is gone.
 func TestReplicasThatDoNotFitStopEvictingSessions(t *testing.T) {
+	testtier.Slow(t)
 	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		const users = 840

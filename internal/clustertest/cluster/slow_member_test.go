@@ -140,6 +140,7 @@ func TestWritesSucceedBesideSlowMember(t *testing.T) {
 }
 
 func TestRareRemovesSucceedBesideSlowMember(t *testing.T) {
+	testtier.Slow(t)
 	testtier.Extra(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSlowMember(t, 4, time.Second, false)

@@ -79,6 +79,7 @@ func keysOf(c *cachetest.Cluster, cache *peercache.Cache[string], node, n int) (
 }
 
 func TestEntriesArriveOverNarrowLink(t *testing.T) {
+	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		nodes, mbit, entries, bytes int
 		replicas                    int // if there are any, the owner dies, and does not leave

@@ -50,6 +50,7 @@ func TestReplicaWaitsAgainAfterOutage(t *testing.T) {
 
 // No process loads between the outage and the Gets. With one key they are unsure, and with many sure.
 func TestIdleProcessesWaitAgainAfterOutage(t *testing.T) {
+	testtier.Slow(t)
 	testtier.Extra(t)
 	for _, keys := range []int{1, 30} {
 		t.Run(fmt.Sprint("keys=", keys), func(t *testing.T) {
@@ -86,6 +87,7 @@ func TestStaleEntryOfPeerAccusesNoProcess(t *testing.T) {
 }
 
 func TestPeersReloadRareKeysOfBrokenOwner(t *testing.T) {
+	testtier.Slow(t)
 	testtier.Extra(t)
 	for _, polled := range []int{1, 2, 6} {
 		t.Run(fmt.Sprint("keys=", polled), func(t *testing.T) {

@@ -183,6 +183,7 @@ func TestRetriesOfBadKeyLeaveStaleWaitToOtherKeys(t *testing.T) {
 }
 
 func TestOutageLongAgoLeavesStaleWaitToRareKey(t *testing.T) {
+	testtier.Slow(t)
 	testtier.Extra(t)
 	for caller := range 3 {
 		synctest.Test(t, func(t *testing.T) {

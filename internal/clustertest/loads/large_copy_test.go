@@ -12,10 +12,12 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/testtier"
 )
 
 // A process reads a table of its peer for 100 seconds, beside sessions under the same limit. A copy takes twice the table's size.
 func TestLargeCopyIsKeptOrLogged(t *testing.T) {
+	testtier.Slow(t)
 	const limit, sessionBytes = 2 << 20, 16 << 10
 	for name, tt := range map[string]struct {
 		tableBytes, sessions int

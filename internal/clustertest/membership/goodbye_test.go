@@ -101,6 +101,7 @@ func (c *lateCluster) wantRemovesToWork() {
 
 // The last node leaves. It is not among the seeds of new nodes, so they meet it without exchanging member lists.
 func TestRemovesDoNotWaitForProcessThatHasLeft(t *testing.T) {
+	testtier.Slow(t)
 	const leaver = 4
 	for name, deploy := range map[string]func(c *lateCluster, steps *sync.WaitGroup){
 		"gossip names a newcomer late": func(c *lateCluster, steps *sync.WaitGroup) {

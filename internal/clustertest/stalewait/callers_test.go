@@ -293,6 +293,7 @@ func TestLoaderDoesNotWaitForItsOwnReload(t *testing.T) {
 
 // The Gets come so soon that some entries have moved, and others are still at their previous owners.
 func TestStaleEntryThatDeployHasMovedIsHeldBack(t *testing.T) {
+	testtier.Slow(t)
 	for name, test := range map[string]struct {
 		origin  mood
 		version int64
