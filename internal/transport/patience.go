@@ -13,7 +13,7 @@ import (
 // and each attempt that is given up is more work for a peer that is short of CPU time. So once an invalidation has met silence, the
 // next ones go by a patient connection: each step of its dial, and each answer, may take longer by a grace time.
 //
-// That connection is a separate one, and its slow answers close no circuit breaker. Otherwise Gets would return to the slow peer, and
+// That connection is a separate one, and its answers close no circuit breaker. Otherwise Gets would return to the slow peer, and
 // would wait for it again (TestMissesDoNotWaitForSlowMember).
 
 const (
@@ -63,8 +63,9 @@ func (p *peer) sync(ctx context.Context, req *wire.Request) (*wire.Response, err
 	if resp != nil && took < dialTimeout { // a distant peer is never quick, but the usual connection serves it
 		p.syncsSlowly.Store(false)
 	}
-	if resp != nil && took < slowAnswer { // the peer has only paused
-		p.succeeded()
+	if resp != nil && took < slowAnswer && p.failing.Load() {
+		// The peer may only have paused. But a throttled one is also quick now and then, so it has to answer once more.
+		_, _ = p.call(ctx, p.connector(false), req) // only for the circuit breaker
 	}
 	return resp, err
 }

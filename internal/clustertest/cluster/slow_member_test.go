@@ -202,8 +202,8 @@ func TestMissesDoNotWaitForSlowMember(t *testing.T) {
 			}
 		}
 		t.Logf("%d of %d misses wait", waited, misses)
-		if waited > misses/2 {
-			t.Errorf("%d of %d misses have waited for the slow node, want half at most", waited, misses)
+		if waited > misses/3 {
+			t.Errorf("%d of %d misses have waited for the slow node, want a third at most", waited, misses)
 		}
 	})
 }
