@@ -58,6 +58,7 @@ func TestProcessWithOnlyHitsAsksEachOwnerEveryFiveSeconds(t *testing.T) {
 		const nodes, keys, seconds = 5, 500, 30
 		var requests atomic.Int64
 		cluster := newCountingCluster(t, nodes, &requests)
+		time.Sleep(52 * time.Second) // the count then lies between the probes that membership sends after one minute and after two
 		cache := cachetest.Caches(cluster, "c", (&versionedOrigin{ttl: time.Hour}).load, nil)[0]
 		for i := range keys {
 			versionAt(t, cache, strconv.Itoa(i))
