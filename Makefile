@@ -90,8 +90,8 @@ unwatched := -gcflags=$(hashing)=-race=false
 # context of the race detector, which two processors at a time corrupt (go.dev/issue/78156).
 # The detector finds as much with one. The other packages run one after the other, because
 # tests of real processes need a processor in time. On a busy machine, the largest package
-# takes longer than the ten minutes that go test allows by default. The detector would
-# also sleep for a second at the end of each package.
+# takes longer than the ten minutes that go test allows by default. Without atexit_sleep_ms=0,
+# the detector sleeps for a second at the end of each package.
 race = packages=$$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(1)) || exit 1; \
 	watched=$$(echo "$$packages" | sed -n '\|^$(hashing) |s/ .*//p'); \
 	bubbles=$$(echo "$$packages" | sed -n '\|^$(hashing) |d; /testing.synctest/s/ .*//p'); \
