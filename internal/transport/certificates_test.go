@@ -40,68 +40,67 @@ func TestOwnCertificatesLetOnlyTheirHoldersIn(t *testing.T) {
 		"the secret, and no TLS": {secret: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster := newCluster(t)
-			cluster.sockets = true
-			a := cluster.start("10.0.0.1:80", withCertificates(t, secret("http://10.0.0.1:80"), good("10.0.0.1")), nil)
-			second := secret("http://10.0.0.2:80")
-			if !c.secret {
-				config := good("10.0.0.2")
-				if c.change != nil {
-					c.change(config, "10.0.0.2")
+			synctest.Test(t, func(t *testing.T) {
+				cluster := newCluster(t)
+				cluster.buffered = true
+				a := cluster.start("10.0.0.1:80", withCertificates(t, secret("http://10.0.0.1:80"), good("10.0.0.1")), nil)
+				second := secret("http://10.0.0.2:80")
+				if !c.secret {
+					config := good("10.0.0.2")
+					if c.change != nil {
+						c.change(config, "10.0.0.2")
+					}
+					second = withCertificates(t, second, config)
 				}
-				second = withCertificates(t, second, config)
-			}
-			b := cluster.start("10.0.0.2:80", second, nil)
-			a.get, b.get = fromMemory, fromMemory
-			q := b.ask(a, time.Minute, "small", "large")
-			if c.met {
-				q.wantValues(t)
-				a.ask(b, time.Minute, "small", "large").wantValues(t)
-			} else if !errors.Is(q.err, errOtherSecret) {
-				t.Errorf("the query ended with %v, want %v", q.err, errOtherSecret)
-			}
-			if name == "an expired certificate" {
-				for _, err := range []error{q.err, a.ask(b, time.Minute, "small").err} {
-					if got := cure(err); got != expiredCure {
-						t.Errorf("the fix for %q is %q, want %q", err, got, expiredCure)
+				b := cluster.start("10.0.0.2:80", second, nil)
+				a.get, b.get = fromMemory, fromMemory
+				q := b.ask(a, time.Minute, "small", "large")
+				if c.met {
+					q.wantValues(t)
+					a.ask(b, time.Minute, "small", "large").wantValues(t)
+				} else if !errors.Is(q.err, errOtherSecret) {
+					t.Errorf("the query ended with %v, want %v", q.err, errOtherSecret)
+				}
+				if name == "an expired certificate" {
+					for _, err := range []error{q.err, a.ask(b, time.Minute, "small").err} {
+						if got := cure(err); got != expiredCure {
+							t.Errorf("the fix for %q is %q, want %q", err, got, expiredCure)
+						}
 					}
 				}
-			}
-			for range 1000 { // the stranger knows first
-				if c.met || a.strangers.Load() > 0 {
-					break
+				synctest.Wait() // the stranger knows first
+				if n := a.strangers.Load(); (n == 0) != c.met {
+					t.Errorf("the first node has refused %d strangers", n)
 				}
-				<-time.After(time.Millisecond)
-			}
-			if n := a.strangers.Load(); (n == 0) != c.met {
-				t.Errorf("the first node has refused %d strangers", n)
-			}
+			})
 		})
 	}
 }
 
 func TestServerMustBeValidForItsURL(t *testing.T) {
-	ours := newAuthority(t)
-	start := func(cluster *cluster, host, valid string, change func(*tls.Config)) *process {
-		config := ours.config(ours.issue(t, named(valid)))
-		if change != nil {
-			change(config)
+	synctest.Test(t, func(t *testing.T) {
+		ours := newAuthority(t)
+		start := func(cluster *cluster, host, valid string, change func(*tls.Config)) *process {
+			config := ours.config(ours.issue(t, named(valid)))
+			if change != nil {
+				change(config)
+			}
+			p := cluster.start(net.JoinHostPort(host, "80"), withCertificates(t, nil, config), nil)
+			p.get = fromMemory
+			return p
 		}
-		p := cluster.start(net.JoinHostPort(host, "80"), withCertificates(t, nil, config), nil)
-		p.get = fromMemory
-		return p
-	}
-	cluster := newCluster(t)
-	cluster.sockets = true
-	a := start(cluster, "10.0.0.1", "10.0.0.1", nil)
-	b := start(cluster, "fd00::1", "fd00::1", func(c *tls.Config) { c.ServerName = "10.0.0.1" })
-	other := start(cluster, "10.0.0.3", "10.0.0.1", nil)
-	a.ask(b, time.Minute, "k").wantValues(t)
-	b.ask(a, time.Minute, "k").wantValues(t)
-	b.ask(other, time.Minute, "k").wantValues(t) // valid for the ServerName that all share
-	if q := a.ask(other, time.Minute, "k"); !errors.Is(q.err, errOtherSecret) || !strings.Contains(q.err.Error(), "not 10.0.0.3") {
-		t.Errorf("the query ended with %v, want an error that names the host", q.err)
-	}
+		cluster := newCluster(t)
+		cluster.buffered = true
+		a := start(cluster, "10.0.0.1", "10.0.0.1", nil)
+		b := start(cluster, "fd00::1", "fd00::1", func(c *tls.Config) { c.ServerName = "10.0.0.1" })
+		other := start(cluster, "10.0.0.3", "10.0.0.1", nil)
+		a.ask(b, time.Minute, "k").wantValues(t)
+		b.ask(a, time.Minute, "k").wantValues(t)
+		b.ask(other, time.Minute, "k").wantValues(t) // valid for the ServerName that all share
+		if q := a.ask(other, time.Minute, "k"); !errors.Is(q.err, errOtherSecret) || !strings.Contains(q.err.Error(), "not 10.0.0.3") {
+			t.Errorf("the query ended with %v, want an error that names the host", q.err)
+		}
+	})
 }
 
 func TestClusterWithSecretAdoptsTLSWithoutSplit(t *testing.T) {
@@ -195,21 +194,23 @@ func TestCustomVerificationDecidesAlone(t *testing.T) {
 
 // A stranger's certificate may lack what the function expects.
 func TestPanicOfVerificationEndsOnlyTheConnection(t *testing.T) {
-	ours := newAuthority(t)
-	cluster := newCluster(t)
-	cluster.sockets = true
-	start := func(host string, verify func(tls.ConnectionState) error) *process {
-		config := ours.config(ours.issue(t, named(host)))
-		config.VerifyConnection = verify
-		return cluster.start(host+":80", withCertificates(t, nil, config), nil)
-	}
-	a := start("10.0.0.1", nil)
-	b := start("10.0.0.2", func(s tls.ConnectionState) error { return errors.New(s.PeerCertificates[0].URIs[0].Host) })
-	for _, pair := range [][2]*process{{a, b}, {b, a}} {
-		if q := pair[0].ask(pair[1], time.Minute, "k"); q.err == nil {
-			t.Errorf("%s accepts the certificate", b.url)
+	synctest.Test(t, func(t *testing.T) {
+		ours := newAuthority(t)
+		cluster := newCluster(t)
+		cluster.buffered = true
+		start := func(host string, verify func(tls.ConnectionState) error) *process {
+			config := ours.config(ours.issue(t, named(host)))
+			config.VerifyConnection = verify
+			return cluster.start(host+":80", withCertificates(t, nil, config), nil)
 		}
-	}
+		a := start("10.0.0.1", nil)
+		b := start("10.0.0.2", func(s tls.ConnectionState) error { return errors.New(s.PeerCertificates[0].URIs[0].Host) })
+		for _, pair := range [][2]*process{{a, b}, {b, a}} {
+			if q := pair[0].ask(pair[1], time.Minute, "k"); q.err == nil {
+				t.Errorf("%s accepts the certificate", b.url)
+			}
+		}
+	})
 }
 
 func TestTLSThatAcceptsEveryPeerIsRefused(t *testing.T) {

@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -25,7 +26,8 @@ type cluster struct {
 	t        *testing.T
 	busy     atomic.Int64 // for how long a client that has read something waits for a processor
 	hideConn bool         // the RoundTripper does not tell its connections
-	sockets  bool         // a pipe has no buffer: both ends would wait in a write if a handshake fails
+	sockets  bool         // TCP on loopback in place of pipes
+	buffered bool         // without a buffer, both ends would wait in a write if a handshake fails
 	mu       sync.Mutex   // guards the map
 	listen   map[string]chan net.Conn
 }
@@ -45,12 +47,28 @@ func (c *cluster) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	if c.sockets {
 		near, far = loopback(c.t)
 	}
+	if c.buffered {
+		far = withBuffer(far)
+	}
 	select {
 	case listener <- far:
 		return &busyConn{near, &c.busy}, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// withBuffer extends a pipe, so that one write in each direction can end before it is read.
+func withBuffer(end net.Conn) net.Conn {
+	inner, outer := net.Pipe()
+	relay := func(to, from net.Conn) {
+		_, _ = io.Copy(to, from)
+		to.Close()
+		_, _ = io.Copy(io.Discard, from) // the writer must get to read why the other end has closed
+	}
+	go relay(inner, end)
+	go relay(end, inner)
+	return outer
 }
 
 // A busyConn belongs to a process that may be busy.
