@@ -62,6 +62,7 @@ const (
 	cannotLoad      = "PeercacheProcessCannotLoad"
 
 	notReached  = "peers do not reach this node at its URL"
+	reachesNone = "this node reaches none of its peers"
 	removesFail = "PeercacheInvalidationsFailing"
 )
 
@@ -123,13 +124,14 @@ var faultySituations = []situation{
 	},
 	{
 		name: "too little CPU time", fault: starve, verdict: anyVerdict,
-		mayWarn:  []string{halfVanished, cutOff, "this node reaches none of its peers"},
+		mayWarn:  []string{halfVanished, cutOff, reachesNone},
 		mayAlert: removesFail, // by chance, the rare Removes may all succeed for two minutes, while gossip has dropped the process
 	},
 	{
 		name: "a cut-off", fault: func(s *scenario) func() { s.cluster.Partition([]int{0}); return s.cluster.Heal },
 		soon: "not respond", verdict: "127.0.0.1:8080 has been cut off from all its peers",
-		warns: []string{cutOff}, mayWarn: []string{halfVanished}, alerts: []string{"PeercacheCutOff", removesFail, "PeercacheProcessesDisagree"},
+		warns: []string{cutOff}, alerts: []string{"PeercacheCutOff", removesFail, "PeercacheProcessesDisagree"},
+		mayWarn: []string{halfVanished, reachesNone}, // it may probe its peers twice before gossip has dropped them
 	},
 	{
 		name: "a process that reaches its peers, but not they it", isQuick: true, service: service{hasRegistry: true}, fault: shutInThird,
