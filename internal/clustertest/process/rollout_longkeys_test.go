@@ -28,7 +28,7 @@ func TestLongKeysPassThroughRelease(t *testing.T) {
 			for name, run := range map[string]func(*rollout) error{"mixed": mixLongKeys, "sync": syncLongKeysThroughRelease} {
 				t.Run(name, func(t *testing.T) {
 					t.Parallel()
-					repeatAfterStalls(t, rollout{program: program, secret: rand.Text()}, run)
+					repeatAfterStalls(t, rollout{program: program, limits: limitsOf[release], secret: rand.Text()}, run)
 				})
 			}
 		})
@@ -77,6 +77,10 @@ func (r *rollout) checkLongKeys() error {
 	all, short := mixedKeys()
 	writer, longest := r.members[0], all[len(all)-1]
 	filler := slices.Repeat([]string{strings.Repeat("y", 16<<10)}, 60) // more pieces than a message may have keys
+	removed := slices.Concat(all[:10], filler, all[50:110])
+	if r.limits.needsTombstones { // the filler evicts the older tombstones of its shard
+		removed = slices.Concat(filler, all[:10], all[50:110])
+	}
 	before, err := r.readMixed(all, short)
 	if err != nil {
 		return err
@@ -90,7 +94,7 @@ func (r *rollout) checkLongKeys() error {
 		by  *process
 		req node.Request
 	}{
-		{writer, node.Request{Op: node.Remove, Keys: slices.Concat(all[:10], filler, all[50:110])}},
+		{writer, node.Request{Op: node.Remove, Keys: removed}},
 		{writer, node.Request{Op: node.RemovePrefix, Prefix: longest[:len(longest)-1]}},
 		{writer, node.Request{Op: node.Set, Keys: all[85:95], Value: rand.Text()}},
 		{r.members[len(r.members)-1], node.Request{Op: node.RemovePrefix, Prefix: longest[:1023]}},

@@ -38,13 +38,17 @@ type limits struct {
 	// in half a second. Their next owner asks for them at a Get.
 	skipsHandoffs bool
 
+	// needsTombstones says that the release rejects the entry of a recently removed key, and loads it again, if the
+	// sender has evicted the key's tombstone.
+	needsTombstones bool
+
 	// noClients says that the release has no Dial, and refuses clients.
 	noClients bool
 }
 
 // limitsOf has the limits by release. A release that is missing here has none.
 var limitsOf = map[string]limits{
-	"v0.1.0": {ownStructs: true, skipsHandoffs: true, noClients: true},
+	"v0.1.0": {ownStructs: true, skipsHandoffs: true, needsTombstones: true, noClients: true},
 	"v0.2.0": {noClients: true},
 }
 
