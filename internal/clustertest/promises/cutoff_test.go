@@ -4,6 +4,9 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/peercache/peercache/internal/clustertest"
+	"github.com/peercache/peercache/internal/store"
 )
 
 // A process that has lost all of its peers, two or more, without proof that they have ended, is cut off. It cannot hear
@@ -71,7 +74,8 @@ func (s *trial) isDoubted(c *cache, l *load) bool {
 }
 
 // pollCamp makes the processes on one side of a partition get a quiet row once a second, until the partition is about
-// to end. A lone process loads it about every 10 seconds. Processes that still have a peer keep their entries.
+// to end. A lone process loads it about every 10 seconds. Processes that still have a peer keep their entries. Only a short
+// CopyTTL causes more loads: see hasBriefCopy.
 func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 	// For a new owner, for the moment in which the process notices the cut, and for a cache that it empties because of a gap.
 	want := 3 * len(camp)
@@ -79,9 +83,15 @@ func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 		want += int(time.Until(end) / minReloadInterval)
 	}
 	before := s.history.countValues(r.user())
+	isBrief := false
 	for time.Until(end) > 20*time.Second {
 		for _, p := range camp {
+			loads := s.history.countValues(r.user())
 			s.get(p, r.user())
+			isBrief = s.hasBriefCopy(p, r.user())
+			if isBrief && s.history.countValues(r.user()) > loads {
+				want++
+			}
 		}
 		time.Sleep(time.Second)
 	}
@@ -93,8 +103,33 @@ func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 			s.errorf("node %d: CutOff = %v in a partition with nodes %d", p.index, cutOff, indexes(camp))
 		}
 	}
-	if len(camp) == 1 && !s.atCall { // a caller of GetOrLoad gets the error of its function, and no doubted value
+	switch {
+	case len(camp) > 1:
+	case isBrief:
+		s.wantCopyEnded(camp[0], r.user())
+	case !s.atCall: // a caller of GetOrLoad gets the error of its function, and no doubted value
 		s.wantNoOutage(camp[0], r.user())
+	}
+}
+
+// hasBriefCopy reports whether a process has a copy of a key that CopyTTL ends within a second, and is neither of the two owners
+// that a Get asks. While these are on the other side, it loads the key in their place, again and again. With a registry
+// that can last for the whole partition, because the list stays the same.
+func (s *trial) hasBriefCopy(p *process, key string) bool {
+	if ttl := s.options.CopyTTL; ttl == 0 || ttl > time.Second {
+		return false
+	}
+	owners := clustertest.Owners(p.node.Peers(), "c")(key, 2)
+	entry, ok := p.cache().inspect(key)
+	return ok && entry.Role == store.Copy && !slices.Contains(owners, p.node.Self().URL)
+}
+
+// wantCopyEnded is called a second after hasBriefCopy. CopyTTL is a hard limit, also if the next load fails.
+func (s *trial) wantCopyEnded(p *process, key string) {
+	s.setMood(mood{failing: key})
+	defer s.setMood(mood{})
+	if _, ok := s.get(p, key)[key]; ok {
+		s.errorf("node %d is cut off and serves its copy of %s beyond CopyTTL", p.index, key)
 	}
 }
 
