@@ -75,7 +75,7 @@ func (s *trial) isDoubted(c *cache, l *load) bool {
 
 // pollCamp makes the processes on one side of a partition get a quiet row once a second, until the partition is about
 // to end. A lone process loads it about every 10 seconds. Processes that still have a peer keep their entries. Only a short
-// CopyTTL causes more loads: see hasBriefCopy.
+// CopyTTL causes more loads: see lacksOwners.
 func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 	// For a new owner, for the moment in which the process notices the cut, and for a cache that it empties because of a gap.
 	want := 3 * len(camp)
@@ -89,7 +89,7 @@ func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 			loads := s.history.countValues(r.user())
 			s.get(p, r.user())
 			isBrief = s.hasBriefCopy(p, r.user())
-			if isBrief && s.history.countValues(r.user()) > loads {
+			if isBrief && s.history.countValues(r.user()) > loads && lacksOwners(p, camp, r.user()) {
 				want++
 			}
 		}
@@ -112,19 +112,20 @@ func (s *trial) pollCamp(camp []*process, r row, end time.Time) {
 	}
 }
 
-// hasBriefCopy reports whether a process has a copy of a key that CopyTTL ends within a second, and is neither of the two owners
-// that a Get asks. While these are on the other side, it loads the key in their place, again and again. With a registry
-// that can last for the whole partition, because the list stays the same.
+// hasBriefCopy reports whether a process has a copy of a key that CopyTTL ends within a second.
 func (s *trial) hasBriefCopy(p *process, key string) bool {
-	if ttl := s.options.CopyTTL; ttl == 0 || ttl > time.Second {
-		return false
-	}
-	owners := clustertest.Owners(p.node.Peers(), "c")(key, 2)
 	entry, ok := p.cache().inspect(key)
-	return ok && entry.Role == store.Copy && !slices.Contains(owners, p.node.Self().URL)
+	return ok && entry.Role == store.Copy && s.options.CopyTTL != 0 && s.options.CopyTTL <= time.Second
 }
 
-// wantCopyEnded is called a second after hasBriefCopy. CopyTTL is a hard limit, also if the next load fails.
+// lacksOwners reports whether the two owners that a process asks for a key are both outside its camp. It may then load the
+// key itself, and keep it only as a copy. With a registry that can last for the whole partition, because the list stays the same.
+func lacksOwners(p *process, camp []*process, key string) bool {
+	owners := clustertest.Owners(p.node.Peers(), "c")(key, 2)
+	return !slices.ContainsFunc(camp, func(q *process) bool { return slices.Contains(owners, q.node.Self().URL) })
+}
+
+// wantCopyEnded is called a second after a Get has left a brief copy. CopyTTL is a hard limit, also if the next load fails.
 func (s *trial) wantCopyEnded(p *process, key string) {
 	s.setMood(mood{failing: key})
 	defer s.setMood(mood{})
