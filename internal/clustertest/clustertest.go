@@ -41,6 +41,7 @@ import (
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/base/clock"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/peers"
 	"github.com/peercache/peercache/internal/ring/tables"
@@ -242,10 +243,20 @@ func AddAt(c *cachetest.Cluster, killed int) int {
 
 // BootAt returns the boot ID of the process that a node takes for the member at a URL, or 0.
 func BootAt(n *peercache.Node, url string) uint64 {
-	if r := (*field(coreOf(n), "peers").Interface().(**peers.Table)).View().Member(url); r != nil {
+	if r := memberAt(n, url); r != nil {
 		return r.Boot
 	}
 	return 0
+}
+
+// IsBackWithin reports whether a node has a member at a URL that it had dropped, or did not know yet, less than d ago.
+func IsBackWithin(n *peercache.Node, url string, d time.Duration) bool {
+	r := memberAt(n, url)
+	return r != nil && clock.After(r.DroppedAt, d) > clock.Now()
+}
+
+func memberAt(n *peercache.Node, url string) *peers.Record {
+	return (*field(coreOf(n), "peers").Interface().(**peers.Table)).View().Member(url)
 }
 
 // Inspect returns what the memory of a cache has of a key.

@@ -75,6 +75,7 @@ type change struct {
 	unfinished []int          // the nodes that its *PartialError names
 	gone       []int          // other nodes that were killed, or had begun to leave, when it returned
 	killed     []int          // those of them that were killed
+	back       []int          // nodes that the caller has dropped during the call, and has taken back before it returned
 	partial    bool
 	everywhere bool // it returned nil, and all nodes could reach each other
 	lost       bool // its process was killed before it returned, or its cache was closed
@@ -84,6 +85,7 @@ type change struct {
 // the nodes that the caller saw just before and after the change began, and the nodes that
 // those saw in all four sights. Nodes that its *PartialError names are left out. So are those
 // for which the call has stopped waiting, because they were killed or the caller has dropped them.
+// A moment is enough for that: the call may just then ask the other members whom they know, and stop waiting for the rest.
 func (c *change) confirmed() []int {
 	sees := func(n, other int, sights ...sight) bool {
 		return !slices.Contains(c.unfinished, other) && !slices.ContainsFunc(sights, func(s sight) bool {
@@ -92,7 +94,7 @@ func (c *change) confirmed() []int {
 	}
 	var first []int
 	for n := range c.sights[0] {
-		dropped := slices.Contains(c.killed, n) || !sees(c.node, n, c.sights[2], c.sights[3])
+		dropped := slices.Contains(c.killed, n) || slices.Contains(c.back, n) || !sees(c.node, n, c.sights[2], c.sights[3])
 		if n != c.node && sees(c.node, n, c.sights[0], c.sights[1]) && !dropped {
 			first = append(first, n)
 		}
@@ -338,6 +340,10 @@ func TestCheckerKnowsThePromises(t *testing.T) {
 	droppedByCaller.sights[2] = sight{{0, 2}, {1, 2}, {0, 1, 2}}
 	killed := call("Remove", 10, 11, line)
 	killed.killed = []int{1}
+	back := call("Remove", 10, 11, line)
+	back.back = []int{1}
+	backBesideOther := call("Remove", 10, 11, all)
+	backBesideOther.back = []int{1}
 	ofPage := func(c *change) *change {
 		c.floors = map[string]int{steady.page(): 5}
 		return c
@@ -368,6 +374,8 @@ func TestCheckerKnowsThePromises(t *testing.T) {
 		"behind one that was not seen":           {call("Remove", 10, 12, line, 1), 2, 13, 4, nil, nil, 0},
 		"seen by one that confirmed":             {call("Remove", 10, 11, line), 2, 12, 4, nil, nil, 7},
 		"seen only by one that was killed":       {killed, 2, 12, 4, nil, nil, 0},
+		"seen only by one that was dropped":      {back, 2, 12, 4, nil, nil, 0},
+		"dropped for a moment, seen by another":  {backBesideOther, 1, 12, 4, nil, nil, 7},
 		"dropped by all during the call":         {dropped, 1, 12, 4, nil, nil, 0},
 		"dropped by the caller alone":            {droppedByCaller, 1, 12, 4, nil, nil, 7},
 		"unseen":                                 {call("Remove", 10, 11, alone), 1, 60, 4, nil, nil, 0},

@@ -309,6 +309,9 @@ func (h *history) finish(c *change, err error, reachable bool) {
 	c.lost = h.network[c.node].killed || err != nil && !c.partial
 	c.everywhere = reachable && err == nil
 	for i, n := range h.nodes {
+		if clustertest.IsBackWithin(h.nodes[c.node], h.urls[i], c.end.at-c.start.at) {
+			c.back = append(c.back, i)
+		}
 		switch {
 		case c.partial && partial.Peers[n.Self().URL] != nil:
 			c.unfinished = append(c.unfinished, i)
