@@ -424,6 +424,12 @@ func (p *Protocol) awaitAcks(ctx context.Context, carrier Carrier, acks *acks, d
 // returns the members that the peer knows.
 func (p *Protocol) invalidate(c Carrier, peer string, messages []*wire.Invalidation) (members Recipients, err error) {
 	members = p.Recipients()
+	if p.isNonMember() {
+		// A non-member needs to know whether the peer is a member, which only the peer's own list
+		// shows. Claim to know no members, so that the peer lists all that it knows
+		// (TestAcknowledgementOfLeaverIsNotThatOfMember).
+		members = Recipients{ended: members.ended}
+	}
 	resp, err := call(c, peer, &wire.Request{Op: &wire.Request_Invalidate{Invalidate: &wire.Invalidate{
 		Invalidations: messages, Members: members.hash, Ended: members.ended,
 	}}}, attemptTimeout)
