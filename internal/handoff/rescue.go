@@ -79,14 +79,14 @@ func (m *Mover) awaitBacklog(peer string) {
 }
 
 // isInSync reports whether this process can trust its copies, which requires that it has missed no
-// invalidations. It must succeed in syncing with a peer other than the dead one, unless it has at
-// most one peer, which is normally the dead one. It also must not be fenced, as a process is after
-// a pause until it has caught up.
+// invalidations. It must succeed in syncing with a peer other than the dead one, unless it has no
+// such peer. It also must not be fenced, as a process is after a pause until it has caught up.
 func isInSync(cluster Cluster, dead string) bool {
 	protocol, members := cluster.Protocol(), cluster.Peers().Others()
 	others := slices.DeleteFunc(slices.Clone(members), func(peer string) bool { return peer == dead || !cluster.Healthy(peer) })
 	synced := slices.ContainsFunc(peersAfter(cluster.Rings().Load().URL, others), func(peer string) bool { return protocol.CatchUp(peer) == nil })
-	return (synced || len(members) <= 1) && protocol.Fence().CheckIsDown(clock.Now())
+	isLast := len(members) == 0 || len(members) == 1 && members[0] == dead
+	return (synced || isLast) && protocol.Fence().CheckIsDown(clock.Now())
 }
 
 // peersAfter returns up to maxSyncAttempts peers that follow self in the sorted list, wrapping

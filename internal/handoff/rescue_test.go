@@ -63,6 +63,7 @@ func TestNothingIsRescuedIfCopiesMayBeOutdated(t *testing.T) {
 		"left":                   func(p *process) { p.editRing(func(r *ring.Ring) { r.Stage = lifecycle.LeftLast }) },
 		"other peer has no sync": func(p *process) { p.setContact("", "c") },
 		"other peer unhealthy":   func(p *process) { p.setContact("c", "") },
+		"last peer has no sync":  func(p *process) { p.setRing("ac"); p.setMembers("c"); p.setContact("", "c") },
 		"paused":                 func(p *process) { p.setMembers("b"); p.raiseFence() },
 	} {
 		t.Run(name, func(t *testing.T) {
