@@ -74,7 +74,7 @@ import (
 // A process limits how many of these functions run at once for one key, so that other keys can
 // still be loaded. A caller gets ErrOverloaded if its function cannot start within a second, or
 // within half of the caller's remaining time. A call that is nested in another load is exempt from
-// the limit. See the manual for [the drawbacks] of this rule and for [its main limits].
+// the limit. See the manual for [the drawbacks] of this rule.
 //
 // The limit is 16 functions, but no more than about two thirds of Options.MaxLoads or of the
 // Limiter's limit, whichever is lower.
@@ -87,9 +87,11 @@ import (
 // that key run at once. Because of the waiting, a call can take up to about five times as long as
 // its function alone.
 //
+// One such key can take two thirds of the loads that Options.MaxLoads and the Limiter allow, and
+// several such keys can take them all.
+//
 // [mistakes to avoid]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#mistakes-to-avoid
 // [the drawbacks]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#a-key-that-keeps-failing
-// [its main limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#how-many-getorload-functions-run-at-once
 func (c *Cache[V]) GetOrLoad(
 	ctx context.Context, key string, load func(context.Context) (V, time.Duration, error),
 ) (v V, _ error) {

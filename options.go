@@ -67,6 +67,10 @@ type Options struct {
 	// If MaxBytes is negative, the cache stores nothing. That alone does not [switch a cache off],
 	// because each read still goes to the key's owner and shares the owner's loads.
 	//
+	// If you plan to call [Cache.Resize], create the cache with the largest limit that it will have.
+	// The first limit sets the number of shards into which the cache is divided. If the cache grows
+	// far beyond that limit, each shard becomes so large that it can pause Gets for some milliseconds.
+	//
 	// The cache measures each value itself, but does not count the following memory:
 	//
 	//   - the unexported fields of a struct that has a mutex
@@ -229,6 +233,9 @@ type Options struct {
 	// a revoked permission unless that error is listed in NotFound. If reloads fail or are slow, a
 	// process may see the reloaded value or "not found" up to two seconds late.
 	//
+	// The pauses between retries grow from 100 ms to 5 seconds. A process that fetches a stale value
+	// from the key's owner keeps its local copy for at most a second.
+	//
 	// StaleFor also turns on refresh-ahead: an entry that is in use is reloaded shortly before it
 	// expires. That does not happen if the value:
 	//
@@ -250,7 +257,7 @@ type Options struct {
 	//
 	// A Get's deadline must allow more than 50 ms plus twice the duration of a load. Otherwise the
 	// Get returns the expired value even if the origin is healthy. After a failed or slow reload,
-	// Gets may return expired values at once for about half a minute. See [the limits] for
+	// Gets may return expired values at once for about half a minute. See [the guide] for
 	// details.
 	//
 	// A Get returns the expired value without waiting if the key's owner or replica lacks the
@@ -270,7 +277,7 @@ type Options struct {
 	// expired value. If a failing key is read less than twice a minute, all its Gets may wait, so
 	// an alert on StaleHits, such as PeercacheServesStale, may not fire.
 	//
-	// [the limits]: https://github.com/peercache/peercache/blob/main/docs/limits.md#when-stalewait-returns-an-expired-value
+	// [the guide]: https://github.com/peercache/peercache/blob/main/docs/stale.md#wait-for-the-reload
 	StaleWait time.Duration
 
 	// Version lets a deploy drop the cached values. Change it when you correct the loader, when you

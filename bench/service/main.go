@@ -119,7 +119,7 @@
 //	otter      29                  71%                  0                        156 MiB
 //
 // In the fourth and fifth commands, peercache's memory can include up to 15 MiB per process that is left over from
-// starting the cluster: see "Memory outside MaxBytes" in docs/limits.md.
+// starting the cluster: see "Memory outside MaxBytes" in docs/memory.md.
 //
 // # Other published results
 //

@@ -52,7 +52,7 @@
 //     peaked at 2.3–3.0 times their limit of 64 MiB. peercache peaked at 2.2 times
 //     the limit, or 2.8 times on a node. Just after Sets have filled a cache on a
 //     node, the live heap is 29% above the limit, because the node remembers recent
-//     Sets: see "Memory outside MaxBytes" in docs/limits.md.
+//     Sets: see "Memory outside MaxBytes" in docs/memory.md.
 //
 // # GOMEMLIMIT for files and large values
 //

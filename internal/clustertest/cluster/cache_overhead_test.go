@@ -11,7 +11,7 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// docs/limits.md states the figures for the default MaxBytes under "Memory outside MaxBytes".
+// docs/memory.md states the figures for the default MaxBytes under "If you have many caches".
 // The figure for 1 GiB is in a comment in internal/store/lrushards.go.
 func TestEmptyCacheTakesTheStatedMemory(t *testing.T) {
 	testtier.Slow(t)

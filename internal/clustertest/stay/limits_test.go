@@ -15,11 +15,11 @@ var (
 	unlistedNewcomer = limit{"setpeers.md", "Until it is listed and has synced, it may load keys " +
 		"that its peers hold, or miss them if it has no loader."}
 	lateInvalidation  = limit{"failures.md", "An earlier invalidation of the key arrives late, and removes it."}
-	afterFirstMinute  = limit{"limits.md", "After the first minute, entries that have not arrived miss"}
+	afterFirstMinute  = limit{"handoff.md", "After the first minute, entries that have not arrived miss"}
 	unacceptedSet     = limit{"failures.md", "Neither the owner nor the next process in line accepts it, as when both hang."}
-	silentReceiver    = limit{"limits.md", "A leaving process loses entries if their recipient stays silent"}
-	leaverWithOldList = limit{"limits.md", "A leaving process accepts no new list, so it still counts on the other one. " +
-		"Its own Gets can then miss values"}
+	silentReceiver    = limit{"handoff.md", "A leaving process loses entries if their recipient stays silent"}
+	leaverWithOldList = limit{"handoff.md", "A leaving process accepts no new list, so it keeps calling any process " +
+		"that leaves at the same time. Its own Gets can then miss values"}
 	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
 )
 
