@@ -18,7 +18,7 @@ var (
 	afterFirstMinute  = limit{"handoff.md", "After the first minute, entries that have not arrived miss"}
 	unacceptedSet     = limit{"failures.md", "Neither the owner nor the next process in line accepts it, as when both hang."}
 	silentReceiver    = limit{"handoff.md", "A leaving process loses entries if their recipient stays silent"}
-	leaverWithOldList = limit{"handoff.md", "A leaving process accepts no new list, so it keeps calling any process " +
+	leaverWithOldList = limit{"handoff.md", "A leaving process accepts no new list, so it still counts on any process " +
 		"that leaves at the same time. Its own Gets can then miss values"}
 	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
 )
