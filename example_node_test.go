@@ -195,7 +195,7 @@ func ExampleNode_SetPeers_dns() {
 				for _, ip := range ips {
 					peers = append(peers, peercache.Peer{URL: "http://" + net.JoinHostPort(ip.Unmap().String(), port)})
 				}
-				err = node.SetPeers(peers...) // fails until the name has this process too
+				err = node.SetPeers(peers...) // fails if DNS does not list this process
 			}
 			if err != nil && ctx.Err() == nil {
 				slog.Warn("the peers stay as they were", "err", err)
