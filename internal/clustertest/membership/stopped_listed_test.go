@@ -8,7 +8,7 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-// docs/platforms.md says this of followDNS, whose list changes only some time after a process has stopped.
+// docs/setpeers.md says this of followDNS, whose list changes only some time after a process has stopped.
 func TestListedProcessThatLeavesHandsOffButFailsRemovesUntilItIsUnlisted(t *testing.T) {
 	clustertest.InBubble(t, func(t *testing.T) {
 		var origin clustertest.Origin
