@@ -130,6 +130,10 @@ type NodeOptions struct {
 	// they take. Leave Options.MaxBytes at 0, except to cap a cache whose loads are much cheaper
 	// than those of the other caches.
 	//
+	// A busy cache does not crowd out a small one, such as a cache of settings. If a cache needs
+	// under 1% of the limit and is read every minute, it keeps its entries. It may lose them if it
+	// recently needed more than that, or if the small caches together hold over half of the limit.
+	//
 	// [how much of a container's memory]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
 	MaxBytes int64
 

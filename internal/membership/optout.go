@@ -44,6 +44,18 @@ import (
 //   - No member answered the join check in the process's first second, or later for about 10
 //     seconds. The process then becomes active unchecked (see joinCheck.run).
 //   - The process that calls Remove has left, and so have all other members.
+//
+// If several faults coincide, a process that has opted out can serve a removed value
+// (docs/failures.md):
+//
+//  1. Process A's Remove skips process N, which has opted out. The Remove is stuck, because A cannot
+//     reach the key's owner either.
+//  2. N's port is opened, so N starts caching, and fetches the old value from that owner.
+//  3. The owner crashes, so the Remove stops waiting and returns nil. Only the owner's
+//     acknowledgement would have told A to include N after all.
+//
+// N normally repairs this itself, because it asks every member for missed invalidations before it
+// caches anything. But if it cannot reach A, it may serve the old value until it catches up.
 
 const (
 	// optOutAfter is how long a process must have been joining before a failed join check makes it
