@@ -48,6 +48,19 @@ import (
 // If a value cannot be serialized, the error names the field, unless the value is simply too large.
 // Such a load counts in [Stats].LoadErrors, and Options.ErrorTTL applies to it.
 //
+// # Unexported fields
+//
+// The default serialization copies unexported fields too. If a struct is serialized field by field,
+// New panics for an unexported field that is unsafe to copy:
+//
+//   - The field is in a struct that has a lock or an atomic, or it leads to such a struct. Another
+//     goroutine may be changing the data.
+//   - The field is a uintptr, which may be an address.
+//   - The field is a pointer, and is the only field of its struct. Such a struct may be a handle,
+//     like unique.Handle, which is compared by that pointer.
+//   - The field points to a struct that has unexported fields and no Marshal methods. Packages often
+//     compare such a pointer with one of their variables, and a copy would never match.
+//
 // # Times
 //
 // A time.Time, or a type such as "type Date time.Time", can have any year and keeps its zone. It

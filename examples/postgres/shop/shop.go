@@ -118,7 +118,7 @@ func newShop(db Database, node *peercache.Node, client *peercache.Client, log *s
 		Node:        node,
 		Client:      client,
 		Limiter:     peercache.NewLimiter(maxLoads), // one for all caches, as they share one pool
-		HideContext: true,                           // no loader finds a caller's transaction
+		HideContext: true,                           // keep loaders out of the caller's transaction
 		NotFound:    []error{pgx.ErrNoRows},
 		NotFoundTTL: time.Minute,
 	}
@@ -168,7 +168,7 @@ func (s *Shop) List(ctx context.Context, key ListKey) ([]Product, error) {
 
 // Buy orders a product. When it returns, all processes serve the order and the new stock.
 func (s *Shop) Buy(ctx context.Context, productID int64, quantity int) (Order, error) {
-	// A caller that gives up must not cancel the commit, or it could land after the removals.
+	// Wait for the commit even if the caller gives up, so that the keys are removed after it.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
 	defer cancel()
 	var product Product
@@ -183,7 +183,7 @@ func (s *Shop) Buy(ctx context.Context, productID int64, quantity int) (Order, e
 	if order.ID == 0 {
 		return Order{}, err // rolled back
 	}
-	// Also if the commit has failed: perhaps only its answer was lost.
+	// Remove the keys even if the commit failed: perhaps only its reply was lost.
 	var removals sync.WaitGroup
 	removals.Go(func() { s.logRemoval(s.products.Remove(ctx, productID)) })
 	removals.Go(func() { s.logRemoval(s.orders.Remove(ctx, order.ID)) }) // "not found" may be cached
