@@ -152,6 +152,12 @@ type Stats struct {
 	// peer has loaded one of them. It returns to 0 when a load succeeds, or when no load has failed
 	// for a minute.
 	//
+	// The time can also rise in a healthy process: during an outage of the origin, for up to a
+	// minute afterwards, and if five or more keys fail in all processes.
+	//
+	// A process that cannot load also logs "loads keep failing in this process" after 10 seconds,
+	// and then once a minute.
+	//
 	// [the rule for such a process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	// [how to tell a broken process from an outage]: https://github.com/peercache/peercache/blob/main/docs/monitoring.md#one-process-cannot-load
 	LoadsFailingFor time.Duration

@@ -17,7 +17,8 @@
 //     load succeeds.
 //   - If loads keep failing in one process and succeed in the others, the page marks that process
 //     in the panel "Processes", and judges the origin (the loader's data source) by the healthy
-//     processes alone.
+//     processes alone. The page names the process after 10 seconds, provided that the others are
+//     loading keys and at most 5% of their loads fail.
 //   - The origin is slow if the median time of at least three loads is far longer than usual. The
 //     fewer loads there are, the larger the share that must be that slow: all of 3, or 15 of 20.
 //   - The page says that loads are far slower in one process if nearly all of its last 20 calls are
@@ -175,7 +176,7 @@ const maxForm = 1 << 20
 // seconds. A closed page costs nothing. The handler asks the peers for their statistics at most
 // once every 900 ms, however many pages are open, and waits up to 2 seconds for their answers. A
 // panel stops updating while text in it is selected, so that the text can be copied. The verdict is
-// always updated.
+// always updated. If the process that serves the page stops answering, the browser tab shows "?".
 //
 // If your login needs a password or a token in the address, as in ?token=T, the page's script keeps
 // it in updates, links and forms. The page reserves the parameters cache, key and format.
