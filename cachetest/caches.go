@@ -43,7 +43,9 @@ type cacheSpecOf[C any] struct {
 // second call has a different key or value type, the test fails.
 //
 // As with [peercache.New], load and opts may be nil. Caches copies opts, and ignores its Node and
-// Client fields.
+// Client fields. If load is nil, name the value type:
+//
+//	cachetest.Caches[[]byte](c, "pages", nil, nil)
 func Caches[V any](c *Cluster, name string, load peercache.Loader[V], opts *peercache.Options) []*peercache.Cache[V] {
 	c.tb.Helper()
 	return getOrCreateCaches[V](c, name, false, opts, func(opts *peercache.Options) *peercache.Cache[V] {
