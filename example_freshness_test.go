@@ -56,7 +56,7 @@ func ExampleTTLUntil() {
 	}
 	tokens := peercache.New("tokens", func(_ context.Context, audience string) (token, time.Duration, error) {
 		t := issue(audience)
-		return t, peercache.TTLUntil(t.Expiry.Add(-10 * time.Second)), nil // callers need a moment to use it
+		return t, peercache.TTLUntil(t.Expiry.Add(-10 * time.Second)), nil // leave callers time to use the token
 	}, nil)
 
 	for _, audience := range []string{"billing", "billing", "search", "search"} {

@@ -98,7 +98,7 @@ func ExampleLoader() {
 		case err != nil:
 			return User{}, 0, err
 		case id == "root":
-			return u, -1, nil // goes to the callers that wait, and is not stored
+			return u, -1, nil // return this user without caching it
 		}
 		return u, 5 * time.Minute, nil
 	}
@@ -122,7 +122,7 @@ func ExampleOptions_repository() {
 		Node:        node,
 		NotFound:    []error{errNoRow}, // such as sql.ErrNoRows
 		NotFoundTTL: 10 * time.Second,
-		HideContext: true, // db.User never sees the transaction of a caller
+		HideContext: true,
 	})
 
 	_, err := users.Get(context.Background(), "nobody")
@@ -404,7 +404,7 @@ func ExampleCache_Remove() {
 		writeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		defer cancel()
 		writeErr := update(writeCtx, id, name)
-		if err := names.Remove(ctx, id); err != nil { // also after a failed write
+		if err := names.Remove(ctx, id); err != nil { // even after a failed write
 			log.Println(err) // a *PartialError names the peers that may serve the old value
 		}
 		return writeErr
