@@ -28,7 +28,8 @@ import (
 //   - Images and downloads work. So do audio and video, in your pages and in a tab of their own.
 //     Their policy is "sandbox allow-same-origin", which the player needs, and which still forbids
 //     scripts.
-//   - A PDF opens in the browser's viewer, in a tab or an iframe.
+//   - A PDF opens in the browser's viewer, in a tab or an iframe. If another browser refuses to
+//     show it, send "Content-Disposition: attachment", so that the browser saves the file.
 //   - Text that a page includes with <script src> does not run, unless its type is JavaScript.
 //
 // [manual]: https://github.com/peercache/peercache/blob/main/docs/files.md#uploads

@@ -46,6 +46,24 @@ type Client interface {
 // Size the client's pool of idle connections as for [blob.HTTP].
 //
 // The source is a [blob.SmallFileSource].
+//
+// # Google Cloud Storage and Cloudflare R2
+//
+// This advice comes from the stores' documentation and their users' reports.
+//
+// GCS rejects the SDK's signatures with SignatureDoesNotMatch, because it rewrites the signed
+// header Accept-Encoding. Use [blob.HTTP] with a client that authenticates its requests, or wrap
+// the S3 client's HTTPSignerV4 in a signer that:
+//
+//  1. deletes the request's Accept-Encoding header;
+//  2. calls the original signer;
+//  3. sets the header to "identity".
+//
+// GCS and R2 decompress objects stored with "Content-Encoding: gzip", and then omit their size.
+// With this source, the handlers answer 502, whereas [blob.HTTP] reads such files up to 16 MiB.
+// Store files uncompressed or, on GCS, with [Cache-Control: no-transform].
+//
+// [Cache-Control: no-transform]: https://cloud.google.com/storage/docs/transcoding
 func New(client Client, bucket, prefix string) blob.Source {
 	if client == nil || bucket == "" {
 		panic("s3: New needs a client and the name of a bucket")
