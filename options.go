@@ -93,7 +93,7 @@ type Options struct {
 	// hold for []byte values, which the cache copies, or if the heap has many small objects.
 	//
 	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#switching-a-cache-off-and-on
-	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/limits.md#the-size-of-an-entry
+	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/memory.md#the-size-of-an-entry
 	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
 	MaxBytes int64
 
@@ -216,7 +216,7 @@ type Options struct {
 	// If the last process of a cluster keeps running after [Node.Leave], it caches values for at
 	// most CopyTTL, or for 10 seconds if CopyTTL is 0.
 	//
-	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/limits.md#local-copies
+	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/copies.md#local-copies
 	CopyTTL time.Duration
 
 	// StaleFor is how long the cache may keep serving a value after it expires. Set it so that

@@ -47,7 +47,7 @@
 // [The migration guide] lists the steps, and three more kinds of program that need changes.
 //
 // [The migration guide]: https://github.com/peercache/peercache/blob/main/docs/migrating/README.md#groupcache
-// [bookkeeping]: https://github.com/peercache/peercache/blob/main/docs/limits.md#the-size-of-an-entry
+// [bookkeeping]: https://github.com/peercache/peercache/blob/main/docs/memory.md#the-size-of-an-entry
 // [the guarantees]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#gets-while-an-owner-hangs
 package groupcache
 
@@ -143,7 +143,7 @@ var defaultRegistry registry
 // and NewHTTPPool may be called in either order. NewGroup panics if getter is nil or the name is
 // already in use.
 //
-// [local copies]: https://github.com/peercache/peercache/blob/main/docs/limits.md#local-copies
+// [local copies]: https://github.com/peercache/peercache/blob/main/docs/copies.md#local-copies
 func NewGroup(name string, cacheBytes int64, getter Getter) *Group {
 	return defaultRegistry.newGroup(name, cacheBytes, getter)
 }

@@ -179,6 +179,7 @@ func TestLeaveWithEndedContextStopsNonMember(t *testing.T) {
 
 // A process that has left gets a *PartialError when all the members that it knew are gone. That includes the end of a
 // cluster: the last process to leave no longer acknowledges the invalidations of the processes that left before it.
+// It may get nil instead if all members leave at the same time (TestNodesThatLeaveTogetherCanStillBeUsed).
 func TestRemoveIsPartialIfNonMemberFindsNoMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := clustertest.NewCluster(t, 3)
