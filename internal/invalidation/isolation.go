@@ -17,6 +17,14 @@ import (
 // dead, it therefore stops trusting its older cached values (doubt.go). The cut-off lasts until the
 // process completes a sync again, in which it asks a peer for the invalidations that it has missed.
 //
+// A cut-off takes at least two lost peers (minLostPeers). Peers that shut down gracefully do not
+// count, and neither do peers that had already been gone for ten minutes ([peers.SplitTime]). If one
+// of three processes vanishes at 12:00, and the other two lose contact at 12:15, each has lost only
+// one peer, and keeps trusting its cache.
+//
+// After ten minutes without contact, a process that is cut off assumes that it is the last survivor,
+// so its Removes return nil again. It still keeps reloading its values.
+//
 // Waiting for gossip to drop the peers would take a lone process minutes in a large cluster. Instead,
 // the process goes by its last contact with any peer. After quietTime without contact, it searches:
 // it tries to sync with all peers. If several searches in a row fail, it is cut off.

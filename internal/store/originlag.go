@@ -31,6 +31,14 @@ import (
 // changed, so they may be served stale. This keeps a process that has just warmed up from sending
 // all its traffic to the origin.
 //
+// A process that has missed more invalidations than its peers remember cannot tell which keys
+// changed either, so everything that it loads during the next OriginLag also expires early.
+//
+// A process normally counts the lag from when the invalidation reaches it. If the process is briefly
+// dropped from the cluster, Remove can return nil while its message is still stuck in the network.
+// The lag then ends later in that process, by the delay of the message, which is usually under a
+// second.
+//
 // Times are readings of package clock. A parameter named at is the current time.
 
 const (
