@@ -41,8 +41,8 @@
 // barely changed, and misses took no more per byte or per key.
 //
 // Keys, Resize and RemovePrefix cost more in a larger cache, because they scan the entries. Resize took about 1 µs per
-// evicted entry. Resending the replicas that a paused process has missed costs more too: see "Heavy traffic after a
-// pause" in docs/handoff.md.
+// evicted entry. Resending the replicas that a paused process has missed costs more too, because whole groups of keys
+// are sent again.
 package main
 
 import (

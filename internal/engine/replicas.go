@@ -29,7 +29,16 @@ import (
 //
 // After a peak in which the replicas did not fit, they return as the abandoned entries expire or are
 // evicted. A cache that only Set fills evicts no value to restore a replica, so half of its replicas
-// can still be missing an hour after the peak.
+// can still be missing an hour after the peak. In other caches, most are back within half an hour if
+// their keys are read about once a minute. It can take hours if keys are rarely read, or if the
+// caches share NodeOptions.MaxBytes.
+//
+// In a full cache, an entry that is new, or that only its owner reads, may have no replica. If the
+// entries in use and their replicas fit into two thirds of the memory, a crash loses a few percent
+// of the crashed process's entries in use. If the cache competes with another for
+// NodeOptions.MaxBytes, the crash loses a seventh on average, and sometimes nearly half. If the
+// replicas do not fit, a cache at worst misses about as often as if it had half the memory, or a
+// third with two replicas.
 
 const (
 	// maxRequestedBytes limits the memory of the recorded keys, counting unconfirmedOverhead for

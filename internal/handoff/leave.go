@@ -18,9 +18,22 @@ import (
 // holders, until all entries are delivered. Time may run out first, so it starts with the entries
 // that have the most recent requests (the highest "heat"). It also gives up if its peers stop
 // answering. Entries that no peer took are "left behind", and are counted and logged.
+//
+// A network failure that cuts a process off from all its peers can lose entries in two more ways:
+//
+//   - If the process leaves while it is cut off, nobody can take its entries. Neither the log nor
+//     NodeStats.LeftBehind reliably reports the loss.
+//   - When the process reconnects, it may hold removed values, so it hands nothing off until it has
+//     caught up on invalidations. If that keeps a joining process waiting for over five seconds,
+//     the joining process may never get those entries.
 
 // StallTimeout is how long a leaving process continues its handoff without any progress, that is,
 // while no peer answers for any entry.
+//
+// It can expire although the recipients are running. On a slow link, a recipient's pause of two
+// seconds can be enough. Also, if another process joins, leaves or fails meanwhile, the leaving
+// process must sweep again. With millions of entries and little CPU time, that sweep may send
+// nothing for StallTimeout, and so get no answers.
 const StallTimeout = 5 * time.Second
 
 // walkProbeInterval is both the delay before each probe of probeDuringWalks and the probe's

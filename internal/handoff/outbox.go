@@ -19,6 +19,11 @@ import (
 //
 // If this process is not one of an entry's holders (the owner and the replicas), it gives the entry
 // up once all recipients have answered, and keeps only a copy.
+//
+// Retrying by slot can cause heavy traffic. If a peer pauses for 300 ms or falls far behind while
+// it receives a handoff or replicas, the next sweep resends all entries in the marked slots, and
+// logs "handing off entries to their holders". If the cache was filling quickly, that is nearly
+// every entry, and can take minutes.
 
 const (
 	// backlogLimit is the queue size, in units of wire.Weight, at which a sweep or a rescue waits

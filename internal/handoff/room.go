@@ -23,6 +23,9 @@ import (
 // node weights would otherwise lose entries. With replicas, the processes send each other new
 // replicas, and each would wait for the other
 // (TestProcessThatStaysWaitsForRoomOnlyWithoutReplicas).
+//
+// A cache with replicas that is over three-quarters full needs two seconds between the
+// join and the leave. Without that pause, one that is 90% full loses 2–4% of its entries.
 
 const (
 	// roomWaitTimeout is how long a process counts as freeing memory after it last did so. It is

@@ -32,6 +32,18 @@ import (
 // Epochs wrap around after 36 hours of cut-offs or reload backoffs. A value that was neither reloaded
 // nor expired in all that time may then look recent. That can happen even to a value that is being
 // read, if its cache has no loader.
+//
+// A process considers itself cut off only if it has lost contact with all its peers, and they may
+// still be alive (isolation.go). In the following cases it misjudges that, and keeps serving
+// removed values:
+//
+//   - It has no peers to lose, for example because it started during the partition.
+//   - Its peers look dead, because a firewall rejects its connections to both of their ports, and
+//     blocks its UDP pings.
+//   - It still reaches its peers, although they have dropped it. That happens if a firewall allows
+//     outgoing TCP, but blocks all UDP and all incoming traffic.
+//   - It meets another process that was cut off. Both believe that they are back in the cluster,
+//     until one of them reaches the rest.
 
 const (
 	// During a cut-off, a new epoch begins every epochTime, and the process trusts the values of the

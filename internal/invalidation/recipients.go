@@ -13,6 +13,12 @@ import (
 // not quite the members of the cluster. They include non-members that may be serving. They exclude
 // members that are proven dead, and members that have "opted out": their peers cannot reach them,
 // so they have promised to serve nothing for a few seconds.
+//
+// An invalidation goes to the members that its caller knows, and to any others that they know. If
+// several faults coincide, it can therefore miss a process and still return nil. Suppose that only
+// process B knows process C, and that process A has dropped B. A's Removes then neither reach C nor
+// wait for it, so C may serve a removed value, at worst until it expires. membership/optout.go
+// describes another such case.
 
 // Recipients are the peers that must acknowledge an invalidation.
 type Recipients struct {

@@ -14,7 +14,8 @@ import (
 // A joining process is already a member, so every invalidation waits for its acknowledgement. If
 // its peers cannot reach it, for example because of a firewall, all their Removes would fail for as
 // long as it lives. Yet the wait protects nothing, because a joining process serves nothing from
-// memory. Such a process therefore "opts out": it asks each member not to wait for it.
+// memory. Such a process therefore "opts out": it asks each member not to wait for it. Its
+// OnInvalidate callbacks may then hear of removals late, or never.
 //
 // An opt-out is a lease that the process grants to a member. Each answer of the member contains a
 // "mark", a reading of the member's clock. The process sends that mark back in its next request, and
@@ -45,8 +46,7 @@ import (
 //     seconds. The process then becomes active unchecked (see joinCheck.run).
 //   - The process that calls Remove has left, and so have all other members.
 //
-// If several faults coincide, a process that has opted out can serve a removed value
-// (docs/failures.md):
+// If several faults coincide, a process that has opted out can serve a removed value:
 //
 //  1. Process A's Remove skips process N, which has opted out. The Remove is stuck, because A cannot
 //     reach the key's owner either.

@@ -14,12 +14,12 @@ type limit struct{ page, quote string }
 var (
 	unlistedNewcomer = limit{"setpeers.md", "Until it is listed and has synced, it may load keys " +
 		"that its peers hold, or miss them if it has no loader."}
-	lateInvalidation  = limit{"failures.md", "An earlier invalidation of the key arrives late, and removes it."}
-	afterFirstMinute  = limit{"handoff.md", "After the first minute, entries that have not arrived miss"}
-	unacceptedSet     = limit{"failures.md", "Neither the owner nor the next process in line accepts it, as when both hang."}
-	silentReceiver    = limit{"handoff.md", "A leaving process loses entries if their recipient stays silent"}
-	leaverWithOldList = limit{"handoff.md", "A leaving process accepts no new list, so it still counts on any process " +
-		"that leaves at the same time. Its own Gets can then miss values"}
+	lateInvalidation  = limit{"failures.md", "An earlier removal of the key arrives late, and erases the new value."}
+	afterFirstMinute  = limit{"handoff.md", "After that minute, a Get of an entry that has not arrived is a miss."}
+	unacceptedSet     = limit{"failures.md", "neither the owner nor the next process in line accepts the value"}
+	silentReceiver    = limit{"handoff.md", "The recipients stay silent for five seconds."}
+	leaverWithOldList = limit{"handoff.md", "A leaving process accepts no new list, so it may still send requests to " +
+		"processes that leave at the same time. Its own Gets can then miss values"}
 	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
 )
 
