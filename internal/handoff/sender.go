@@ -35,6 +35,12 @@ const (
 	// link. It is long enough for maxLargePushes full requests to share 17 Mbit/s, and shorter than
 	// StallTimeout, so that a leaving process can try again. A peer that hangs is detected much
 	// sooner, because it goes silent.
+	//
+	// The bandwidth that docs/limits.md asks for follows from this timeout: 2.5 Mbit/s for each MiB
+	// of a request to one peer, and so 20 Mbit/s for maxLargePushes peers at once. A value over
+	// fullPushBytes must still arrive in one request. The need doubles if the cache loads its values
+	// and keys are invalidated during the transfer, because a peer may then ask for proof that the
+	// entries are current, and they are sent again with that proof.
 	pushTimeout = 4 * time.Second
 )
 

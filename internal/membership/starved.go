@@ -32,6 +32,8 @@ import (
 //     pauses is dropped sooner, because its refutation spreads more slowly.
 //   - A process that was dropped by mistake is contacted once in 4 seconds instead of four times a
 //     second, so it may come back a few seconds later.
+//
+// Meanwhile, processes can disagree about a key's owner, but Removes still reach all members.
 
 const (
 	// fewMembers is the largest size of a small cluster. The members of a small cluster cause each

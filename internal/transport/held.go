@@ -26,6 +26,9 @@ import (
 // maxHeld limits the total size of the values that are held for one peer. The same limit applies to
 // the backlog of each connection. Holding a value does not copy it, but keeps it in memory even
 // after its cache has dropped it. The limit allows 32 values of the largest size (arbitrary).
+//
+// So up to 512 MiB can wait for each connection, plus 512 MiB of large values for each peer. Beyond
+// that, the values may have to be loaded again, or the peer's Gets fail with ErrOverloaded.
 const maxHeld = 32 * wire.MaxValue
 
 // heldValues stores the held values of all peers. It is safe for concurrent use.

@@ -11,7 +11,8 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// docs/memory.md states the figures for the default MaxBytes under "If you have many caches".
+// docs/memory.md states two figures for the default MaxBytes under "If you have many caches".
+// On 192 cores, which this test does not cover, an empty cache takes about 1 MiB.
 // The figure for 1 GiB is in a comment in internal/store/lrushards.go.
 func TestEmptyCacheTakesTheStatedMemory(t *testing.T) {
 	testtier.Slow(t)
