@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -83,18 +84,37 @@ func ExampleOptions_client() {
 	_ = job
 }
 
-// A job that shares no code with the service calls the client directly. This example does not run, because its URL
-// names a Kubernetes service.
+// A job that shares no code with the service calls the client directly.
 func ExampleClient_Remove() {
-	job := func(ctx context.Context, secret []byte) error {
-		opts := &peercache.NodeOptions{Cluster: cmp.Or(os.Getenv("PEERCACHE_CLUSTER"), "users"), Secret: secret}
-		client, err := peercache.Dial(ctx, []string{"http://users-peers:7947"}, opts)
+	secret := []byte(rand.Text())
+	url, users, stop := exampleService(peercache.NodeOptions{Cluster: "shop", Secret: secret})
+	defer stop()
+	updateUser := func(context.Context, string) error { return nil } // stands for a write to the database
+
+	job := func(ctx context.Context) error {
+		opts := &peercache.NodeOptions{Cluster: "shop", Secret: secret} // the same as in the service
+		client, err := peercache.Dial(ctx, []string{url}, opts)
 		if err != nil {
 			return err
 		}
 		defer client.Close()
-		// Commit here, using context.WithoutCancel(ctx) and a timeout. Remove even if that fails.
-		return client.Remove(context.WithoutCancel(ctx), "users", peercache.KeyText(42), peercache.KeyText(43))
+
+		ctx = context.WithoutCancel(ctx)
+		writeCtx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+		writeErr := updateUser(writeCtx, "gopher")
+		removeErr := client.Remove(ctx, "users", "gopher")
+		var partial *peercache.PartialError
+		if errors.As(removeErr, &partial) {
+			return writeErr // the cluster keeps delivering the removal
+		}
+		return errors.Join(writeErr, removeErr)
 	}
-	_ = job
+	fmt.Println(job(context.Background()))
+
+	_, cached := users.Peek("gopher")
+	fmt.Println("still cached:", cached)
+	// Output:
+	// <nil>
+	// still cached: false
 }

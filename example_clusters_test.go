@@ -15,7 +15,7 @@ import (
 
 // A remote is another cluster. Call dial on its own goroutine when the process starts, with that cluster's name and secret.
 type remote struct {
-	url    string // of its load balancer
+	url    string // such as the other cluster's load balancer
 	client atomic.Pointer[peercache.Client]
 }
 
@@ -23,7 +23,7 @@ func (r *remote) dial(ctx context.Context, opts *peercache.NodeOptions) {
 	for ctx.Err() == nil {
 		client, err := peercache.Dial(ctx, []string{r.url}, opts)
 		if err == nil {
-			r.client.Store(client) // stays open, also for the last requests of a shutdown
+			r.client.Store(client) // never closed: requests need it even during shutdown
 			return
 		}
 		slog.Warn("cannot reach another cluster", "err", err)
@@ -35,7 +35,7 @@ func (r *remote) dial(ctx context.Context, opts *peercache.NodeOptions) {
 }
 
 func removeEverywhere[V any](ctx context.Context, cache *peercache.Cache[V], remotes []*remote, keys ...string) error {
-	ctx = context.WithoutCancel(ctx) // or a canceled request loses its removal
+	ctx = context.WithoutCancel(ctx) // remove the keys even if the request is canceled
 	errs := make([]error, len(remotes))
 	var calls sync.WaitGroup
 	for i, r := range remotes {
