@@ -213,13 +213,18 @@ func ExampleNode_SetPeers_dns() {
 		Serve:    true,
 		Insecure: true, // on a laptop; a service sets Secret
 	})
-	go func() {
-		<-node.Ready()
+	name := "localhost"
+	serve := func() {
 		fmt.Println(node.Peers()[0] == node.Self())
 		stop() // a service: at SIGTERM
+	}
+	go func() {
+		<-node.Ready() // closed once SetPeers has succeeded
+		serve()
 	}()
-	followDNS(ctx, node, "localhost", port)
-	fmt.Println(node.Leave(context.Background()))
+	followDNS(ctx, node, name, port)        // until ctx ends
+	err := node.Leave(context.Background()) // hand the cached entries to the peers
+	fmt.Println(err)
 	// Output:
 	// true
 	// <nil>

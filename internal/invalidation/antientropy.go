@@ -38,6 +38,11 @@ import (
 //   - If it has synced only with processes that are leaving, no member knows of it once they have
 //     exited. Within 4 seconds it then searches its list, and catches up if a member is on it. If 16
 //     or more processes on that list have stopped, it may miss later invalidations too.
+//
+// A Remove that reaches an unlisted process also waits for every process on that process's list. If
+// one of those hangs or has vanished, Removes fail until the unlisted process stops or gets a new
+// list. A program that keeps such a process running should therefore keep calling its SetPeers,
+// with the current members and the process itself.
 
 const (
 	// SyncInterval is how often a process syncs with a random peer. An invalidation spreads from
