@@ -202,6 +202,9 @@ func (*busyError) Unwrap() error   { return ErrOverloaded }
 // A PanicError reports that the loader panicked or called runtime.Goexit, or that a [Codec]
 // panicked while deserializing a value. All callers that were waiting for the load get the error,
 // and the process keeps running.
+//
+// The cache does not catch panics in goroutines that the loader starts, in your log handler, or in
+// the functions of a [Network].
 type PanicError struct {
 	// Value is the argument of panic, or its text if the loader ran in another process.
 	Value any

@@ -44,3 +44,23 @@ func ExampleCache_GetOrLoad() {
 	// "the gopher" <nil>
 	// "the gopher" <nil>
 }
+
+// A load with its own deadline is cached even if the request has ended.
+func ExampleCache_GetOrLoad_slowLoad() {
+	reports := peercache.New[string]("reports", nil, nil)
+	buildReport := func(ctx context.Context) (string, time.Duration, error) {
+		return "the report", time.Hour, ctx.Err()
+	}
+	ctx, endRequest := context.WithCancel(context.Background())
+	endRequest()
+
+	loadCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 8*time.Second)
+	defer cancel()
+	report, err := reports.GetOrLoad(loadCtx, "sales", buildReport)
+
+	fmt.Println(report, err)
+	fmt.Println(reports.Get(context.Background(), "sales"))
+	// Output:
+	// the report <nil>
+	// the report <nil>
+}

@@ -1,3 +1,13 @@
 // Package realtypes tests that the types of widely used libraries pass through a cluster as docs/values.md says.
 // It is a module of its own, so that these libraries are no dependencies of peercache.
+//
+// These types can be cached, but may arrive changed:
+//
+//   - GORM's datatypes.JSONType[T] keeps only what JSON keeps, and the cache logs a warning.
+//   - Inside a bson.D, M or A, types such as ObjectID must be listed with peercache.TypeOf.
+//   - A Kubernetes Quantity arrives in canonical form.
+//   - The T of a mo.Option[T] passes through gob or JSON. Some(nil) becomes None, with a warning.
+//   - The ResultMetadata of an AWS SDK output arrives empty, with a warning.
+//   - An ent entity loses its database connection, so its Query methods panic. Generated GraphQL
+//     resolvers call those methods for the edges that were not loaded.
 package realtypes
