@@ -7,7 +7,7 @@
 // server.
 //
 // To run a Follower in every process and keep the cached entries during deploys, set
-// [Options].Group. The README describes [what happens in failures].
+// [Options].Group. The manual describes [what happens in failures].
 //
 // # When a handover fails
 //

@@ -61,7 +61,7 @@ import (
 // While a commit waits for a synchronous standby, the removal of its keys waits too, and so do all
 // later removals. With synchronous_commit = off, a change is reported only once it is flushed.
 //
-// The README describes how [long transactions] affect a Follower.
+// The manual describes how [long transactions] affect a Follower.
 //
 // Replication panics for the same invalid arguments as [Notifications].
 //
