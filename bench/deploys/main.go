@@ -219,6 +219,30 @@
 //     17 (9–19) when the cluster was 15 seconds old, and none when it was 50 seconds
 //     old. No Get failed.
 //
+// In the table "leaves", one of two processes leaves while the other makes 2,000 Gets per second. In the table
+// "joins", a larger cluster moves fewer entries per member, but each member still checks all its keys.
+//
+// The page shows medians. These are the ranges of the three runs, for the figures that varied most:
+//
+//	reads                p99 before, ms  p99 during, ms  extra loads
+//	rolling, peercache                   14–24
+//	rolling, groupcache  6–15
+//	join, peercache                      23–37
+//	join, groupcache     5–24            7–28            3,456–4,455
+//	kill, peercache                      21–131
+//	kill, groupcache     6–24                            6,269–13,229
+//
+//	writes            failed Removes  longest Remove, ms  longest Get, ms
+//	rolling deploy                    132–211             148–203
+//	kill                                                  57–146
+//	pause             177–206
+//	vanished machine  148–252
+//
+//	sizes  time to start, s  latency of a Remove, ms
+//	16     2–3               1.4–2.2
+//	50     20–24             4.5–6.7
+//	100    54–71             13.2–16.4
+//
 // The files:
 //
 //   - scenario.go, cluster.go: the events, and the processes they affect.
@@ -259,9 +283,15 @@ import (
 //	PEERCACHE_TEST=soak go test -v -run RestartedProcess -count 5 ./internal/clustertest/process
 //	PEERCACHE_TEST=full go test -v -run ScalingUnderLoad -count 5 ./internal/clustertest/process
 //
+// The paused process was back 30 ms after it resumed, and a pause of one second moved no keys.
+//
+// The published delays of Gets whose owner hangs are simulated, and exclude the load:
+//
+//	PEERCACHE_TEST=full go test -v -run HangingOwner ./internal/clustertest/cluster
+//
 // When five simulated processes lose 30% of their packets for a minute, a healthy one may be
 // dropped for up to 1.5 s. A cluster reunites after a partition of any length, even if the process
-// that the others first joined is dead.
+// that the others first joined is dead. After a simulated partition of one minute, that took at most 3.9 s.
 //
 //	PEERCACHE_TEST=soak go test -v -run PacketLoss -count 4 ./internal/membership
 //	PEERCACHE_TEST=soak go test -v -run PartitionHealsWithinFifteen ./internal/clustertest/membership
@@ -280,6 +310,26 @@ import (
 // without them. This command measures that, and the entries that a crash then loses:
 //
 //	PEERCACHE_TEST=soak go test ./internal/clustertest/cluster -v -run FullCachesWithReplicas
+//
+// It simulates five full processes with one replica, and kills the one whose entries are least protected by
+// replicas. The published loss of 1–3% holds even under constant eviction.
+//
+// The next test takes four real processes through cold starts, deploys, kills and outages of Consul or etcd. When
+// the registry only supplied seeds, no write failed. With Follow, writes failed after kill -9 until the registry
+// dropped the process, and a cache without a loader had more misses while keys moved. Neither setup caused a stale
+// read or a failed Get, and values stored with Set survived every event except kill -9. For etcd, use -C
+// discovery/etcd.
+//
+//	PEERCACHE_TEST=full go test -C discovery/consul -v -count 3 -timeout 30m -run TestDeploysServeNoOldValueAndFailNoWrite .
+//
+// Caches serve old values while postgres.Follower is interrupted. The last test runs three processes against real
+// PostgreSQL servers. Each has a Follower, of which one is active. In three runs, a healthy process served old
+// values for at most 16 seconds after a failover or a schema migration, or after the active Follower lost contact
+// with the cluster. It did so for under 3 seconds after one Follower handed over to another, or after PostgreSQL
+// restarted, crashed or moved to a new server. The Followers connect with target_session_attrs=read-write,
+// failovers lose no commits, and loaders switch to the new server at once.
+//
+//	PEERCACHE_TEST=full go test -C invalidation/postgres -v -run DatabaseYear   # Xeon
 
 func main() { program.Main("deploys", work, run) }
 

@@ -14,6 +14,9 @@
 //
 // In the comparison with nginx, 32 clients download the file of 10 KiB, and 4 the file of 100 MiB. The origin sent a
 // cold file of 256 MiB only once. Reading the warm file was 7–15% slower than the Gets of plain values.
+//
+// Against nginx 1.22 with sendfile, peercache reached 51% (38–64%) of the downloads per second for the small file, and
+// 87% (60–107%) for the large one. These are medians and ranges.
 package main
 
 import (

@@ -28,6 +28,14 @@
 //
 //	go run -C bench ./hitratio -synthetic -traces DIR
 //
+// Plain LRU beats peercache if only recent keys are requested again.
+//
+// A test compares a whole cluster with one LRU cache of the same total memory, in 200 randomly configured
+// simulations. In the median case, the cluster made no more loads, and at the 90th percentile about 10% more. If
+// the data barely fits, it can make several times as many, especially with Options.Replicas.
+//
+//	PEERCACHE_TEST=soak go test -v -timeout 0 ./internal/clustertest/drawn
+//
 // sets.go has the default traces, replay.go replays them, and report.go prints
 // the results.
 package main

@@ -107,8 +107,17 @@
 //
 // In the first four commands, peercache added 1.31, 1.74, 2.14 and 1.92 times as much CPU time as redis-csc, and the
 // runs differed by under 15%. In the last command, it added 2.94 times as much. Counting the service's own work, the
-// workloads in the page's table of CPU times took 9–53% more with peercache than with redis-csc, and the second command
+// first, second, fifth and sixth commands took 9–53% more with peercache than with redis-csc, and the second command
 // took 25% more.
+//
+// Ratios are computed within each run, so they don't exactly match the ratios of the medians. Low request rates
+// favour redis-csc, because peercache's background work then weighs more.
+//
+// The first command also measures groupcache. It cannot remove values, so its keys include the row's version, whose
+// lookup is not counted. It added 177 µs per request and 80 MiB, made 1.0 loads per 100 Gets, answered 59% of the
+// Gets in-process, and had no stale reads.
+//
+// In the sixth command, peercache added 75 µs per request, redis-csc 38 µs, and redis 136 µs.
 //
 // The fifth command, which has 2% writes, also gave these results:
 //
@@ -128,6 +137,9 @@
 //
 //	make bench-service FLAGS='-secret -processes 16 -starts 3 -workloads removes -removes 30,125,500,2000 -stores peercache -garbage 0 -settle 10s -rounds 1 -lead 500ms -time 1500ms'
 //
+// At those rates, one Remove took 7.5, 3.5, 1.4 and 0.6 ms of CPU time in the whole cluster. These figures and the
+// published ones include the CPU time of idle processes. At the highest rate, the machine was 75% busy.
+//
 // This one measures resident memory without GOMEMLIMIT, and with three limits, given as multiples of MaxBytes:
 //
 //	make bench-service FLAGS='-workloads cluster -processes 4 -stores peercache -memlimit 1.5,1.8,2.5 -callers 16 -rate 8000 -garbage 0 -time 30s -lead 5s -rounds 3'
@@ -136,6 +148,8 @@
 // of ten. The figures for caches that share a limit come from a test, as the comment below the imports explains.
 //
 //	go run -C bench ./service -stores peercache -caches 10 -secret -mib 16 -starts 5 -workloads fits -processes 16 -rate 1000 -together -warm 5000 -settle 45s -rounds 1 -lead 12s -time 16s   # Xeon
+//
+// Ten caches took 8% more CPU time than one, or 6–11% in the individual runs.
 //
 // The files:
 //
@@ -168,7 +182,7 @@ import (
 // Tests of the library measure some related results. Run these commands in the root of the repository.
 //
 // The figures for ten caches that share NodeOptions.MaxBytes come from four workloads with 8 MiB. Ten equal limits
-// caused 1.3–9.7 times as many loads as the best hand-tuned limits.
+// caused 1.3–9.7 times as many loads as the best hand-tuned limits. The shared limit caused only 1–6% more.
 //
 //	go test -run '^$' -bench TenCaches -benchtime 10x ./internal/clustertest/loads
 //
@@ -179,10 +193,19 @@ import (
 //
 //	PEERCACHE_TEST=full go test ./internal/clustertest/getorload -v -run OutageCosts -count 3
 //
-// The published result for StaleWait has a wait of 200 ms, and holds whether all loads are slow, fail or hang. If the
-// database is healthy, all Gets return the new value. StaleWait barely changes the number of loads.
+// With a StaleWait of 200 ms, at most 21 of 1,200 Gets waited during a simulated one-minute outage, and none failed.
+// That holds whether all loads are slow, fail or hang. If the database is healthy, all Gets return the new value.
+// StaleWait barely changes the number of loads.
 //
 //	PEERCACHE_TEST=full go test ./internal/clustertest/stalewait -v -run ExpiredValues -count 3
+//
+// Suppose that a script sends a service one update at a time. A busy cluster sends its batches of writes 40 times a
+// second, so the script drops to 40 updates per second. The relay usually detects that within seconds, and sends
+// batches more often until the script has at least half the speed that it would have without batching. All writes
+// then cost more CPU time, until several seconds after the script ends. A slow script can go unnoticed among many
+// other writes. To bypass batching, give its writes a deadline under a second.
+//
+//	PEERCACHE_TEST=full go test -v -run PacingFollows ./internal/invalidation
 //
 // If a batch loader returns a plain error, the cache keeps the values that came with it only briefly. In a simulation
 // with one of four database shards down, the healthy shards' keys were therefore loaded 13 times as often. A loader

@@ -12,6 +12,10 @@ import (
 
 // Measures the time until a change reaches all of many processes, and its cost. In the soak
 // there are as many as the library is designed for.
+//
+// In a stable simulated cluster of 150, gossip took 464 packets and 379 kB per process per minute:
+//
+//	PEERCACHE_TEST=soak go test -v -run GossipOfMany -count 3 ./internal/membership
 func TestGossipOfManyProcesses(t *testing.T) {
 	testtier.Slow(t)
 	testtier.Extra(t)

@@ -3,8 +3,8 @@
 package postgres
 
 // This trial takes a service through the events of a database's ordinary year. Each event gets its own server and three
-// nodes, whose Followers have the timings of production. yearcluster_test.go has that service, and docs/benchmarks.md
-// the figures that the trial logs.
+// nodes, whose Followers have the timings of production. yearcluster_test.go has that service, and
+// bench/deploys/main.go has the figures that the trial logs.
 
 import (
 	"math/rand/v2"

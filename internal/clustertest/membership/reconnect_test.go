@@ -83,7 +83,7 @@ func TestReturnedMembersAreNotCountedAsFailed(t *testing.T) {
 }
 
 // After 60 s memberlist is about to forget the other side of a partition.
-// The time in docs/benchmarks.md is the slowest of the soak's 50 runs.
+// The time in bench/deploys/main.go is the slowest of the soak's 50 runs.
 func TestPartitionHealsWithinFifteenSeconds(t *testing.T) {
 	testtier.Slow(t)
 	runs := 1

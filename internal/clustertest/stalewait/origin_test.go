@@ -203,7 +203,7 @@ func count(is bool) int {
 	return 0
 }
 
-// With -v in the full tier, this test prints the figures of docs/benchmarks.md.
+// With -v in the full tier, this test prints the figures in bench/service/main.go.
 func TestExpiredValuesAreServedOnlyIfOriginIsUnwell(t *testing.T) {
 	testtier.Slow(t)
 	for _, origin := range []struct {
