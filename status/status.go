@@ -23,7 +23,8 @@
 //     fewer loads there are, the larger the share that must be that slow: all of 3, or 15 of 20.
 //   - The page says that loads are far slower in one process if nearly all of its last 20 calls are
 //     far slower than the calls in the other processes. Just after a slow origin has recovered, the
-//     page may name a process that has loaded little since.
+//     page may name a process that has loaded little since. The cluster still counts as healthy,
+//     because that process may just have a few expensive keys.
 //   - The page says that a former member still serves if the cluster dropped it over 3 seconds ago,
 //     and it still reaches its peers.
 //   - The page says that Removes or Sets have just failed if a process's count of PartialErrors
@@ -98,7 +99,7 @@
 //   - NotFound: whether the entry says that the key has no value.
 //   - TTL: the time that remains; 0 or less if the value is stale. For a local copy, it is the time
 //     until the copy expires or is next compared with the owner's entry, so the copy may be served
-//     for much longer.
+//     for much longer. The page shows such a time as "8.0 s or later".
 //   - Bytes: the size of the serialized value.
 //   - Differs: whether the value differs from the first value of the same type in the list.
 //
@@ -110,7 +111,8 @@
 // # A verification in JSON
 //
 // Each process that holds the key, even as a local copy, loads it once more and compares the two
-// values. That changes no entry, and works without VerifyEvery.
+// values. That changes no entry, and works without VerifyEvery. It checks the serialized value, so
+// it misses changes that a caller made to the Go value.
 //
 // The answer has Cache, Result, Summary (a sentence), Processes and, with ShowKeys, Key. Each
 // process has its URL, Role and Result. Processes that were found dead are left out. The overall

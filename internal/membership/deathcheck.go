@@ -32,6 +32,10 @@ import (
 // The verdict applies to one boot ID, that is, to one run of a process, and is stored in the table
 // of peers. It can still be wrong: a firewall that also blocks the pings of all the members involved
 // looks like a death. So the check is repeated, and the verdict is revoked if the process answers.
+// The network policies of k3s, for example, refuse the connections that they block.
+//
+// According to Go's source, Windows reports a refused connection 2 seconds late, except on loopback.
+// The proof then probably comes too late for a waiting Remove. That is untested.
 
 // deathRecheckInterval is how often an ended process is checked again while gossip still lists it
 // as a member. After a real death, that lasts for a few seconds. The value is arbitrary.

@@ -23,6 +23,10 @@ var errNotReached = errors.New("set NodeOptions.Serve, or have a server listen t
 
 // SetPeers replaces the members of the cluster. The caller must have validated the list, and the
 // list must include this process.
+//
+// An incomplete list causes extra loads. With lists of eight addresses, the most that ECS's DNS
+// returns, simulated clusters of 10 and 16 processes loaded values 1.2–2.4 times as often as a
+// cluster of eight.
 func (n *Node) SetPeers(members []membership.Member) error {
 	// After Join or Leave, skip this check, so that startDiscovery reports that problem instead.
 	if n.opts.Secrets == nil && !n.opts.Insecure && n.discovery.isIdle() {
