@@ -13,7 +13,7 @@
 #
 # - No PUT failed when a container stopped or restarted. Killing an idle container made one or two Removes fail.
 # - Pausing a container for 20 seconds made 10–14 of about 520 Removes fail. No old value was served afterwards.
-# - With the memory limits below, all three containers survived. Without GOMEMLIMIT, all were killed.
+# - Three 256 MiB containers, each with 128 MiB of cache, survived with GOMEMLIMIT. Without it, all were killed.
 # - In Swarm with a health check, dialing a fixed address to find the route worked in its one trial. At the first start,
 #   each container ran alone for 3 seconds.
 name: users
