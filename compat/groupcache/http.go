@@ -85,6 +85,12 @@ type HTTPPoolOptions struct {
 // NewHTTPPool creates the pool of this process and registers it with [http.DefaultServeMux]. The
 // argument self is the http or https URL at which peers reach the process, such as
 // "http://10.0.0.5:8080". NewHTTPPool panics if the process already has a pool.
+//
+// It also panics if another groupcache package in the program has registered the same HTTP path.
+// In that case, give this pool its own path:
+//
+//	pool := groupcache.NewHTTPPoolOpts(self, &groupcache.HTTPPoolOptions{BasePath: "/_peercache/"})
+//	http.Handle("/_peercache/", pool)
 func NewHTTPPool(self string) *HTTPPool {
 	p := NewHTTPPoolOpts(self, nil)
 	http.Handle(p.basePath, p)

@@ -15,6 +15,19 @@ import (
 // Many goroutines count at the same time. So that they rarely write to the same cache line, the
 // counters exist in several copies, called stripes. Each goroutine adds to one stripe, and a reader
 // sums them all.
+//
+// To add a counter, use FallbackLoads as a model:
+//
+//  1. In this file, add the counter to counts, Stats and addTo. Increment it through
+//     counters.localStripe.
+//  2. In the root package's stats.go, add it to the public Stats with a comment, and copy the
+//     engine's value there.
+//  3. In telemetry/peercacheprom, add the metric to peercacheprom.go and the README.
+//  4. In telemetry/peercacheotel/metrics.go, add its unit to countedThings. Otherwise the unit
+//     silently defaults to {event}.
+//  5. Add a test and a CHANGELOG line.
+//  6. Once that is on main, run "make require" and commit the result. The telemetry packages are
+//     separate modules, and must now require a version of the root module that has the new field.
 
 // Stats are the statistics of a cache. peercache.Stats documents the fields.
 type Stats struct {
