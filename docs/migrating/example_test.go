@@ -94,7 +94,7 @@ func Example_threeDeploys() {
 		users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
 		read := users.Get
 		write := func(ctx context.Context, id string, user User) error {
-			ctx = context.WithoutCancel(ctx)
+			ctx = context.WithoutCancel(ctx) // a canceled write could commit after the removals
 			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
 			err := db.Save(writeCtx, id, user) // remove even if this fails
