@@ -2,6 +2,7 @@ package peercache_test
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log"
@@ -17,9 +18,10 @@ func ExampleNewKeyed() {
 		Tenant string
 		Path   string
 	}
-	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, func(_ context.Context, k pageKey) (string, error) {
+	render := func(_ context.Context, k pageKey) (string, error) {
 		return k.Path + " of " + k.Tenant, nil
-	}), &peercache.Options{Node: node})
+	}
+	pages := peercache.NewKeyed("pages", peercache.KeyedTTL(time.Minute, render), &peercache.Options{Node: node})
 
 	ctx, key := context.Background(), pageKey{"acme", "docs/start"}
 	fmt.Println(pages.Get(ctx, key))
@@ -30,6 +32,23 @@ func ExampleNewKeyed() {
 	// Output:
 	// docs/start of acme <nil>
 	// acme/docs%2Fstart
+}
+
+// Keys appear in errors and logs, so this cache's key is the hash of a token. The function that is
+// passed to GetOrLoad can still use the token itself.
+func ExampleNewKeyed_secretKey() {
+	var node *peercache.Node // in a cluster, the node of this process
+	ctx, token := context.Background(), "s3cret"
+	userByToken := func(context.Context, string) (string, error) { return "gopher", nil }
+
+	sessions := peercache.NewKeyed[[32]byte, string]("sessions", nil, &peercache.Options{Node: node})
+	key := sha256.Sum256([]byte(token))
+	user, err := sessions.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) {
+		user, err := userByToken(ctx, token)
+		return user, time.Minute, err
+	})
+	fmt.Println(user, err)
+	// Output: gopher <nil>
 }
 
 // A program that does not have the cache names its keys by their texts.
