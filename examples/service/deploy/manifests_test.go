@@ -218,11 +218,17 @@ func selects(t *testing.T, selector *metav1.LabelSelector, pod labels.Set) bool 
 // The program differs in its TTL, so that no entry expires during a trial.
 func TestTrialsRunTheProgramOfTheManual(t *testing.T) {
 	program := strings.Replace(read(t, "testdata/manual/main.go"), "TTL(time.Hour", "TTL(time.Minute", 1)
-	for page, heading := range map[string]string{"operations.md": "## Start and stop", "kubernetes.md": "# "} {
-		code := regexp.MustCompile("(?s)" + heading + ".*?```go\n(.*?)```").FindStringSubmatch(read(t, "../../../docs/"+page))[1]
-		for line := range strings.Lines(code) {
-			if !strings.Contains(program, line) {
-				t.Errorf("testdata/manual lacks this line of %s: %s", page, line)
+	for page, end := range map[string]string{"operations.md": "### Seeds", "kubernetes.md": "## Shutdown"} {
+		text, _, _ := strings.Cut(read(t, "../../../docs/"+page), end)
+		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(text, -1)
+		if len(blocks) == 0 {
+			t.Errorf("%s has no code: the test proves nothing", page)
+		}
+		for _, block := range blocks {
+			for line := range strings.Lines(block[1]) {
+				if !strings.Contains(program, line) {
+					t.Errorf("testdata/manual lacks this line of %s: %s", page, line)
+				}
 			}
 		}
 	}
