@@ -218,17 +218,21 @@ func selects(t *testing.T, selector *metav1.LabelSelector, pod labels.Set) bool 
 // The program differs in its TTL, so that no entry expires during a trial.
 func TestTrialsRunTheProgramOfTheManual(t *testing.T) {
 	program := strings.Replace(read(t, "testdata/manual/main.go"), "TTL(time.Hour", "TTL(time.Minute", 1)
-	for page, end := range map[string]string{"operations.md": "### Seeds", "kubernetes.md": "## Shutdown"} {
-		text, _, _ := strings.Cut(read(t, "../../../docs/"+page), end)
-		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(text, -1)
-		if len(blocks) == 0 {
-			t.Errorf("%s has no code: the test proves nothing", page)
+	for _, page := range []struct{ name, section, call string }{
+		{"operations.md", "(?s)## Start and stop.*?\n#", "node.Run("},
+		{"kubernetes.md", "(?s).*", "node.Ready()"},
+	} {
+		text := regexp.MustCompile(page.section).FindString(read(t, "../../../docs/"+page.name))
+		var lines []string
+		for _, block := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(text, -1) {
+			lines = slices.AppendSeq(lines, strings.Lines(block[1]))
 		}
-		for _, block := range blocks {
-			for line := range strings.Lines(block[1]) {
-				if !strings.Contains(program, line) {
-					t.Errorf("testdata/manual lacks this line of %s: %s", page, line)
-				}
+		if !strings.Contains(strings.Join(lines, ""), page.call) {
+			t.Errorf("the program of %s lacks %q: the test misses a part of it", page.name, page.call)
+		}
+		for _, line := range lines {
+			if !strings.Contains(program, line) {
+				t.Errorf("testdata/manual lacks this line of %s: %s", page.name, line)
 			}
 		}
 	}
