@@ -99,7 +99,7 @@
 //
 // [The README]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md
 // [the steps for publishing tables]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#publish-the-tables
-// [what happens in failures]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#failures-and-monitoring
+// [what happens in failures]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#failures-and-monitoring
 package postgres
 
 import (
@@ -188,7 +188,7 @@ const fixGenerated = "it is generated, so make the keys of the columns that it i
 // clears all its caches. It logs the stack of the first panic. Name, Owner and HasClient must not
 // panic.
 //
-// [a handover]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
+// [a handover]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#when-a-handover-fails
 type Cache interface {
 	Remove(ctx context.Context, keys ...string) error
 	Clear(ctx context.Context) error
@@ -320,7 +320,7 @@ type Options struct {
 	// seconds or more. During such a takeover, the server may log "canceling statement due to lock
 	// timeout", which is harmless.
 	//
-	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#when-a-handover-fails
+	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#when-a-handover-fails
 	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/clusters.md
 	Group string
 
@@ -526,8 +526,8 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // Run reconnects as soon as a new connection passes that check (see [failovers and moves]). For a
 // password that expires, see the ExpiringPassword example.
 //
-// [refused a set-up]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#refused-set-ups
-// [failovers and moves]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#failovers-and-moves
+// [refused a set-up]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#refused-set-ups
+// [failovers and moves]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/maintenance.md#failovers-and-moves
 func (f *Follower) Run(ctx context.Context) error {
 	var lastLoggedErr string
 	followedSinceRefusal := false

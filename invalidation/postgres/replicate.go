@@ -66,7 +66,7 @@ import (
 // Replication panics for the same invalid arguments as [Notifications].
 //
 // [the README's steps]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#publish-the-tables
-// [long transactions]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#long-transactions
+// [long transactions]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#long-transactions
 func Replication(config *pgx.ConnConfig, publication string, tables []Table, opts *Options) *Follower {
 	f := newFollower(config, tables, opts)
 	f.follow = func(ctx context.Context) error {
