@@ -143,9 +143,8 @@ const (
 	benchMemory  = "docs/benchmarks.md#resident-memory-and-gomemlimit"
 	benchTimes   = "docs/benchmarks.md#cpu-time-compared-with-redis"
 
-	// The table at benchLoads has a group of rows for each workload. These match up to the first row's cache.
-	fewWrites  = `\| 16 processes[^|]* 1% writes[^|]*\|`
-	manyWrites = `\| 16 processes[^|]* 10% writes[^|]*\|`
+	// The table at benchLoads has a group of rows for each workload. This matches up to the first row's cache.
+	fewWrites = `\| 16 processes[^|]* 1% writes[^|]*\|`
 	// loadCells captures the loads, stale reads and memory in a row of that table.
 	loadCells = cell + skip + cell + cell
 )
@@ -163,13 +162,13 @@ var headlines = []struct{ readme, source, there string }{
 	},
 	{`hit takes about (\S+) µs`, "docs/benchmarks.md#cache-hits", figure + ` µs`},
 
-	{`(\d+) seconds and a free core`, "docs/operations.md#graceful-shutdown", figure + ` seconds[^.]*million`},
+	{`(\d+) seconds per million entries`, "docs/operations.md#graceful-shutdown", figure + ` seconds[^.]*million`},
 	{`designed for up to (\d+) processes`, "docs/limits.md#cluster-size", `up to (\d+) processes`},
 	{`run (\d+) under load`, "docs/benchmarks.md", `(?i)under load[^.]*? (\d+) real processes`},
 	{`(\d+) without load`, "docs/benchmarks.md#large-clusters", `^.*\| \| (\d+) \|`}, // the last row
 	{`(\d+) in a simulation`, "docs/benchmarks.md", `simulated up to (\d+)`},
 
-	{`of (\d+) processes with (\d+)% writes`, benchLoads, `\| (16) processes[^|]* (1)% writes`},
+	{`of (\d+) processes, in which (\d+)% of the requests`, benchLoads, `\| (16) processes[^|]* (1)% writes`},
 	{`\| peercache, with TLS \|` + cell, benchTimes, `16 processes, values fit into each process \|` + cell},
 	{`\| Redis with client-side caching \|` + cell, benchTimes, `16 processes, values fit into each process \|` + skip + cell},
 	{`\| Redis \|` + cell, benchTimes, `16 processes, values fit into each process \|` + skip + skip + cell},
@@ -179,11 +178,8 @@ var headlines = []struct{ readme, source, there string }{
 	{`\| Redis \|` + skip + cell + cell + cell, benchLoads, fewWrites + `.*?\| Redis \|` + loadCells},
 	{`pub/sub \|` + skip + cell + cell + cell, benchLoads, fewWrites + `.*? pub/sub \|` + loadCells},
 
-	{`With (\d+) processes, peercache adds (\S+) times`, benchRatios, `\| (4) \| 1% \| 1,000 \|` + cell},
+	{`With (\d+) processes, peercache adds less than half`, benchRatios, `\| (4) \| 1% \| 1,000 \| 0\.[0-4]`},
 	{`With (\d+) processes and (\d+)% writes, it adds (\S+) times`, benchRatios, `\| (16) \| (10)% \| 2,000 \|` + cell},
-	{`with (\d+)% writes, peercache added`, benchLoads, `\| 16 processes[^|]* (10)% writes`},
-	{`peercache added (\d+) MiB`, benchLoads, manyWrites + ` peercache \|` + skip + skip + skip + cell},
-	{`client-side caching only (\d+)`, benchLoads, manyWrites + `.*? client-side caching \|` + skip + skip + skip + cell},
 	{`about (\S+) times its size limit`, benchMemory, figure + ` times (?:its )?MaxBytes`},
 	{`about (\S+) times if you set`, benchMemory, `\| 1\.8 \|` + cell},
 
