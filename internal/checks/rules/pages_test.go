@@ -143,8 +143,9 @@ const (
 	benchMemory  = "docs/benchmarks.md#resident-memory-and-gomemlimit"
 	benchTimes   = "docs/benchmarks.md#cpu-time-compared-with-redis"
 
-	// The table at benchLoads has a group of rows for each workload. This matches up to the first row's cache.
-	fewWrites = `\| 16 processes[^|]* 1% writes[^|]*\|`
+	// The table at benchLoads has a group of rows for each workload. These match up to the first row's cache.
+	fewWrites  = `\| 16 processes[^|]* 1% writes[^|]*\|`
+	manyWrites = `\| 16 processes[^|]* 10% writes[^|]*\|`
 	// loadCells captures the loads, stale reads and memory in a row of that table.
 	loadCells = cell + skip + cell + cell
 )
@@ -180,6 +181,9 @@ var headlines = []struct{ readme, source, there string }{
 
 	{`With (\d+) processes, peercache adds less than half`, benchRatios, `\| (4) \| 1% \| 1,000 \| 0\.[0-4]`},
 	{`With (\d+) processes and (\d+)% writes, it adds (\S+) times`, benchRatios, `\| (16) \| (10)% \| 2,000 \|` + cell},
+	{`with (\d+)% writes, peercache added`, benchLoads, `\| 16 processes[^|]* (10)% writes`},
+	{`peercache added (\d+) MiB`, benchLoads, manyWrites + ` peercache \|` + skip + skip + skip + cell},
+	{`client-side caching only (\d+)`, benchLoads, manyWrites + `.*? client-side caching \|` + skip + skip + skip + cell},
 	{`about (\S+) times its size limit`, benchMemory, figure + ` times (?:its )?MaxBytes`},
 	{`about (\S+) times if you set`, benchMemory, `\| 1\.8 \|` + cell},
 
