@@ -112,7 +112,7 @@ func ExampleCache_Remove_tags() {
 	getPage := func(ctx context.Context, path string, pageTags ...string) (string, error) {
 		generations, err := tags.GetMany(ctx, pageTags)
 		if err != nil {
-			return "", err // a key that lacks a generation would outlive the Remove of that tag
+			return "", err // without a tag's generation in the key, removing that tag would not drop the page
 		}
 		key := taggedPath{Path: path}
 		for _, tag := range pageTags {

@@ -22,7 +22,7 @@ func Example() {
 		Node:        node,
 		MaxBytes:    1 << 30,
 		NotFoundTTL: 5 * time.Second,  // requests for missing files do not all reach S3
-		StaleFor:    10 * time.Minute, // cached files stay available while S3 is not
+		StaleFor:    10 * time.Minute, // keep serving cached files while S3 is down
 	})
 	http.Handle("/files/", http.StripPrefix("/files", files.SandboxedHandler()))
 }

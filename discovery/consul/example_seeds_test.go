@@ -26,7 +26,7 @@ func Example_seeds() {
 		log.Print(err)
 		return
 	}
-	gossip := net.JoinHostPort(os.Getenv("POD_IP"), "7946") // an address that the other processes reach
+	gossip := net.JoinHostPort(os.Getenv("POD_IP"), "7946") // where the other processes can reach this one
 	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{
 		Serve:  true,
 		Secret: []byte(os.Getenv("PEERCACHE_SECRET")),

@@ -27,7 +27,7 @@ func Example_expiringPassword() {
 	config.AfterNetConnect = func(ctx context.Context, config *pgconn.Config, conn net.Conn) (net.Conn, error) {
 		token, err := newToken(ctx)
 		config.Password = token
-		return conn, err // also with an error, because pgx then closes conn
+		return conn, err // return conn even after an error, so that pgx can close it
 	}
 	users := peercache.New("users", peercache.TTL(time.Hour, loadUser), nil)
 	follower := postgres.Notifications(config, []postgres.Table{

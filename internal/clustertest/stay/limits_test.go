@@ -12,14 +12,14 @@ import (
 type limit struct{ page, quote string }
 
 var (
-	unlistedNewcomer = limit{"setpeers.md", "Until it is listed and has synced, it may load keys " +
-		"that its peers hold, or miss them if it has no loader."}
-	lateInvalidation  = limit{"failures.md", "An earlier removal of the key arrives late, and erases the new value."}
+	unlistedNewcomer = limit{"setpeers.md", "Until a new process has caught up and is on its peers' lists, " +
+		"it might not find a value that a peer holds."}
+	lateInvalidation  = limit{"failures.md", "an earlier removal of the key can arrive late and erase the new value."}
 	afterFirstMinute  = limit{"handoff.md", "After that minute, a Get of an entry that has not arrived is a miss."}
-	unacceptedSet     = limit{"failures.md", "neither the owner nor the next process in line accepts the value"}
-	silentReceiver    = limit{"handoff.md", "The recipients stay silent for five seconds."}
-	leaverWithOldList = limit{"handoff.md", "A leaving process accepts no new list, so it may still send requests to " +
-		"processes that leave at the same time. Its own Gets can then miss values"}
+	unacceptedSet     = limit{"failures.md", "When neither process accepts the value, the Set only removes the key."}
+	silentReceiver    = limit{"handoff.md", "The process gives up sooner if the recipients stay silent for five seconds."}
+	leaverWithOldList = limit{"handoff.md", "A leaving process no longer accepts new lists. So if A and B leave together, " +
+		"A might keep sending requests to B after B has gone. Gets in A can then miss values"}
 	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
 )
 
