@@ -151,6 +151,8 @@ modules: $(workspace) ## test the modules beside the root, except bench, under t
 realtypes: $(lint_dir)/golangci-lint ## lint and run the tests with the types of pgx, GORM, ent, Kubernetes and others
 	cd internal/checks/realtypes && PEERCACHE_TEST=full go test -vet=off . && $< run -c $(CURDIR)/.golangci.yml .
 
+# In benchmarks, use b.Loop. To compare two versions, alternate them in one run. Report the median ratio of several runs,
+# together with the machine and the command. Describe a benchmark's method in its program's comment.
 bench: ## run the benchmarks that match BENCH, COUNT times
 	go test -run='^$$' -bench='$(BENCH)' -benchmem -count=$(COUNT) $(PKG)
 

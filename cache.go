@@ -89,8 +89,13 @@ import (
 // [New] or [NewBatch]. All its methods are safe for concurrent use.
 //
 // Do not modify a value that you got from the cache or gave to it. All callers in a process share
-// the same value, including its maps, slices and pointers. If V is []byte, the value is always
-// copied. To get copies of other types, set [Options].CloneValues.
+// the same value, including its maps, slices and pointers, but other processes never see a
+// modification. If V is []byte, the value is always copied. To get copies of other types, set
+// [Options].CloneValues.
+//
+// You may append to a slice that Get returns, or to a slice field of a struct that it returns by
+// value, because these slices have no spare capacity. Clone any other slice before you append to
+// it, or all callers could write to the same array.
 //
 // The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. See the
 // manual for [which types a cache can hold] and [the limits on sizes].
@@ -381,6 +386,9 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // That lasts until all of them know of a join, leave or failure. It can last 2 seconds longer in a
 // process that is leaving, and 5 seconds longer in one that is short of CPU time.
 //
+// If the key's owner is catching up on Sets and Removes that it missed, an earlier removal of the
+// key can arrive late and erase v.
+//
 // A cache that only Set fills evicts no value to restore a replica (see Options.Replicas). An hour
 // after such a cache was too full for its replicas, half of them can still be missing.
 //
@@ -436,9 +444,17 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // first, and then the computed key. If the cluster has many writes, read about [the cost of writes]
 // before you pass a short deadline.
 //
+// A call waits for the slowest process. A busy cluster also sends its removals in batches, which
+// can add up to 25 ms.
+//
+// A key that is removed very often is also loaded very often. If its readers can accept an old
+// value, give it a short TTL instead of calling Remove.
+//
 // ctx does not cancel the removal. Even if ctx has already ended, Remove drops the keys in this
 // process and sends the removal to the others, so a request that is canceled just after its commit
-// does not lose its Remove. To remove keys without waiting, pass a canceled context.
+// does not lose its Remove. To remove keys without waiting, pass a canceled context. In a cluster,
+// Remove then normally returns a [*PartialError], which you can ignore. Other processes might serve
+// the old values until the removal reaches them.
 //
 // Do not call Remove while holding a lock that [Options].OnInvalidate takes. Remove would hang,
 // even past the deadline of ctx.
@@ -488,6 +504,8 @@ func (c *Cache[V]) Clear(ctx context.Context) error {
 // Calls in quick succession share one scan. Their keys are gone at once, even from [Cache.Stats],
 // but freeing the memory may then take 2 s per million entries. Until it is freed, a full cache may
 // evict other entries.
+//
+// No statistic counts the entries that RemovePrefix or Clear drops.
 func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
@@ -513,8 +531,10 @@ func (c *Cache[V]) addKeyTypeError(err error, keys []string, prefix string) erro
 // if necessary, and returns when the cache is within the new limit. Other processes keep their
 // limits. maxBytes has the same meaning as the option, even if it is 0 or negative.
 //
-// If the cached values are small, lowering the limit returns little memory to the system.
-// Resize(-1) frees all of it, but loses the entries.
+// If the cached values are small, lowering the limit returns little memory to the system. To free
+// the memory without a restart, empty the cache with Resize(-1), and then call Resize with the
+// lower limit. Do this in one process at a time, because the dropped entries must be loaded again.
+// A cache without a loader loses them.
 //
 // After Resize(-1), the cache stores nothing, but each read still goes to the key's owner. To
 // [switch a cache off], also make your reads call the origin directly, and keep calling Remove.

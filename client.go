@@ -48,6 +48,10 @@ type Client struct{ core *client.Client }
 //	defer client.Close()
 //	return client.Remove(ctx, "users", "gopher")
 //
+// Use Dial in a job, or in a worker that does not create the service's caches. If such a worker
+// joined the cluster, it would own a share of the keys. Gets of those keys would stay correct, but
+// would take extra requests.
+//
 // Pass the URLs that the members passed to [NewNode], not their gossip addresses. One URL is
 // enough, because each answer names other members. However, a rolling deploy may replace all of
 // those between two calls. Give a long-running client either URLs that never change, or a host that

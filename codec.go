@@ -45,8 +45,25 @@ import (
 // If the cache serializes values, New warns about two kinds of exported fields that arrive as zero:
 // a sync.Map, and a field that is tagged json:"-" and contains a pointer, map or interface.
 //
-// If a value cannot be serialized, the error names the field, unless the value is simply too large.
-// Such a load counts in [Stats].LoadErrors, and Options.ErrorTTL applies to it.
+// # What cannot be serialized
+//
+// New panics if the cache would have to serialize a function, a channel, or a map whose keys are
+// plain pointers. It also panics for an interface with methods, unless a type in Options.Types
+// implements that interface. New cannot tell a file descriptor from an ordinary number, so leave
+// such a field out yourself, with the tag peercache:"-".
+//
+// Other problems depend on the value. A load or Set fails if a Marshal or Unmarshal method that the
+// cache needs fails, or if the value contains a cycle that its Marshal methods do not handle. If a
+// value cannot be serialized, the error names the field, unless the value is simply too large. Such
+// a load counts in [Stats].LoadErrors, and Options.ErrorTTL applies to it.
+//
+// # Marshal methods
+//
+// A type has Marshal methods if it has MarshalBinary, GobEncode, MarshalText or MarshalJSON,
+// together with the matching method to unmarshal. A struct with such methods is normally still sent
+// field by field, unless it has an unexported field, a lock, or a json:"-" field that contains a
+// pointer, map or interface. The cache also uses the methods if a value cannot be serialized in any
+// other way, for example because it contains a cycle.
 //
 // # Unexported fields
 //
@@ -94,10 +111,13 @@ import (
 // flags can be that large, so give them an unsigned type. They are then sent by name, provided that
 // the name contains a letter.
 //
+// If a process receives the name of a constant that it does not know, it logs "cannot decode a
+// peer's value", and loads the key itself. That is harmless during a deploy.
+//
 // An Unmarshal method may turn a name into a pointer to a package variable, such as a currency. It
 // must then do so for every value that refers to the variable. If it does so only for some amounts
 // of money, for example, Get may return a changed value. A process whose release lacks the variable
-// logs "cannot decode a peer's value", and loads the key itself.
+// treats it like an unknown constant.
 //
 // The cache can learn what such methods restore only by calling them. Each load and Set therefore
 // calls the methods of every type that is or contains an enum or a pointer. With JSON methods, that

@@ -144,6 +144,13 @@ func (e *PeerError) Unwrap() error { return e.Err }
 // answer. It gives up after ten minutes, or after 2 seconds if it has itself left the cluster. A peer
 // that comes back later asks the other processes for what it has missed.
 //
+// If a firewall or a changed address keeps the others from connecting to a running process, their
+// calls return this error until you repair the connection or stop that process.
+//
+// As long as a slow peer answers within about a second, calls normally succeed, and take up to
+// twice its response time. They also survive a packet loss of up to 5%, as do Gets. With heavy
+// loss, such as 40%, most calls fail until the cluster drops the peer.
+//
 // A slow peer can cause this error even if its answers take well under 2 seconds, because opening a
 // connection takes several round trips. A process has to reconnect when the slowness begins, and
 // after a minute without such calls. The slow process's own calls succeed once it has reconnected.

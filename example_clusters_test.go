@@ -51,7 +51,8 @@ func removeEverywhere[V any](ctx context.Context, cache *peercache.Cache[V], rem
 }
 
 // A service runs one cluster in each region, and a write must be gone in all of them before it returns. Each process has a
-// client for each other cluster. It dials in the background, so that a region can start while another is down.
+// client for each other cluster. It dials in the background, so that a region can start while another is down. Each write
+// costs one request to every process of the other clusters.
 //
 // After any error, repeat the call: a *PartialError of one cluster may be joined with a removal that another never got.
 func ExampleDial_severalClusters() {

@@ -183,6 +183,10 @@ func ExampleNode_SetPeers() {
 }
 
 // A platform with one TCP port for each process, and a name for the addresses of all.
+//
+// For IPv6, change "ip4" to "ip6". Avoid "ip", which could list a process twice. Once a process's
+// address has been removed from DNS, its own calls of SetPeers fail, so it logs a warning and keeps
+// its last list.
 func ExampleNode_SetPeers_dns() {
 	// followDNS tells a node the addresses of a name as its peers, until ctx ends.
 	followDNS := func(ctx context.Context, node *peercache.Node, name, port string) {
@@ -351,6 +355,20 @@ func ExampleNode_Run() {
 
 // A pod on Kubernetes: docs/kubernetes.md has the manifests. This example does not run, because its seed is
 // the name of a service there.
+//
+// A plain Deployment is enough, with no registry, operator or RBAC permissions. The manifests satisfy the
+// "restricted" Pod Security level, and request no CPU. Their preStop hook lasts 15 seconds because a busy
+// Kubernetes cluster sometimes keeps sending requests to a stopping pod for over 5 seconds. Anyone who can
+// label a pod in the namespace can reach port 7947, but still needs the secret. The example service has its
+// own manifests, in examples/service/deploy/kubernetes.yaml.
+//
+// If a network plugin blocks new pods at first, sleep before calling Run. The readiness probe's
+// initialDelaySeconds does not help, because it delays only the probe.
+//
+// Keep the cache's ports outside a service mesh, or a new pod might start serving before it can reach the
+// others. Inside the mesh, Istio's sidecar also refuses the node's connections with status 403, unless the
+// headless service declares the port as plain TCP. A job's Istio sidecar must exclude port 7947 too, for the
+// reason given in https://github.com/istio/istio/issues/30311.
 //
 //nolint:errcheck,noctx // shown short: serveUsers checks the error of Serve
 func ExampleNode_Run_kubernetes() {

@@ -145,7 +145,10 @@ func ExampleCache_Remove_tags() {
 }
 
 // After a 401, remove the cached token only if it is the one that was refused. Otherwise a late 401 for the old token
-// would drop its replacement.
+// would drop its replacement. Afterwards, Get the new token and retry the request.
+//
+// If the server accepts only the newest token, each needless replacement causes more 401s. The check and the Remove are
+// not atomic, so a token is still occasionally replaced twice.
 func ExampleCache_Remove_refusedToken() {
 	removeRefusedToken := func(ctx context.Context, tokens *peercache.Cache[string], audience, refused string) error {
 		current, err := tokens.Get(ctx, audience)

@@ -29,6 +29,10 @@ import (
 // GetOrLoad is not a lock. A second function for a key can start while the first is still running:
 // when the first caller gives up, after a Remove, during a deploy, or when a process fails.
 //
+// Only a cache with a loader can load keys in batches (see [BatchLoader]) or serve stale values
+// (see [Options].StaleFor). A loader also makes misses cheaper: if another process owns the key, a
+// miss takes one network request with a loader, but two with GetOrLoad.
+//
 // # The function
 //
 // load returns a value and a TTL, or "not found", as a Loader does. It runs on its caller's
@@ -79,6 +83,9 @@ import (
 // The limit is 16 functions, but no more than about two thirds of Options.MaxLoads or of the
 // Limiter's limit, whichever is lower.
 //
+// If [Stats].LoadErrors grows while callers get ErrOverloaded, raising MaxLoads does not help. Set
+// Options.ShareErrors instead or, for a missing row, cache "not found".
+//
 // # A value with a negative TTL
 //
 // If a value has a negative TTL or is too large to store, only the caller whose function returned
@@ -88,7 +95,8 @@ import (
 // its function alone.
 //
 // One such key can take two thirds of the loads that Options.MaxLoads and the Limiter allow, and
-// several such keys can take them all.
+// several such keys can take them all. If their callers get ErrOverloaded, raise MaxLoads or the
+// Limiter's limit.
 //
 // [mistakes to avoid]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#mistakes-to-avoid
 // [the drawbacks]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#a-key-that-keeps-failing

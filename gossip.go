@@ -20,6 +20,10 @@ import (
 // One string may list several seeds, separated by commas or white space, so you can pass the value
 // of an environment variable. An empty string is an error.
 //
+// A DNS name needs A or AAAA records. According to its documentation, Amazon ECS with a bridge
+// network offers only SRV records, so use the hosts' addresses there, each with the host port that
+// is published for gossip.
+//
 // Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16.
 // It may return before the process is [Node.Ready]. It can take longer for these reasons:
 //
@@ -46,7 +50,9 @@ import (
 //
 // Join also fails if no seed accepts this process and one of the seeds disagrees with it about the
 // secret: the secrets differ, or only one side has a secret. After this error, the node has left
-// and cannot join again.
+// and cannot join again. If one process is running and Join fails like this in all the others, the
+// running process is probably their only seed, and has the wrong secret. Correct its secret, and
+// restart it.
 //
 // [a cluster of its own]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
 func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.Join(ctx, seeds) }

@@ -24,8 +24,9 @@ import (
 // routes.
 //
 // A peer starts with an HTTP request, and then turns the connection into an [upgraded connection],
-// as a WebSocket does. Your server's timeouts do not apply to that connection. It is closed by
-// [Node.Leave], and not by http.Server.Shutdown.
+// as a WebSocket does. The request is a POST with the header "Upgrade: peercache/1". Your server's
+// timeouts do not apply to the upgraded connection. It is closed by [Node.Leave], and not by
+// http.Server.Shutdown.
 //
 // Your server has to follow these rules:
 //

@@ -28,6 +28,14 @@ import "context"
 // A second call of Leave waits for the first. Its context has the same effects as the first call's,
 // both if it ends during the leave and if it has already ended.
 //
+// With [Node.SetPeers], the peers may take this process off their lists before it hands off its
+// entries. If a Get then reaches a key's new owner before the entry does, the key is loaded again.
+// A cache that has no loader asks the leaving process for the value instead, and waits briefly for
+// the answer.
+//
+// If a Kubernetes network plugin blocks new pods at first, those pods may start without the entries
+// of the old ones.
+//
 // After Leave, the node no longer answers peers, but the service can finish its last requests. Each
 // Get asks the process that owns the key, and nothing is kept in memory. Set, Remove, RemovePrefix
 // and Clear [still reach all members], including members that joined later. If this process was the

@@ -45,6 +45,9 @@ type NodeOptions struct {
 	// If services can reach each other, give each one its own name, and do the same for staging and
 	// production. Two services with the same name and Secret merge their clusters and caches when
 	// one of them gets an IP address that the other had before.
+	//
+	// A cluster may span availability zones, but run a separate cluster in each data center or
+	// cloud region.
 	Cluster string
 
 	// Secret encrypts and authenticates all traffic between processes, both gossip and requests.
@@ -125,6 +128,9 @@ type NodeOptions struct {
 	// [Options].MaxBytes. See the manual for [how much of a container's memory] to give it. NewNode
 	// rejects a negative number. Default 0: the node has no limit, and each cache has its own.
 	//
+	// When you size a process, expect its caches to fill up. Leave a margin, because the processes'
+	// shares of the keys differ by about 5%.
+	//
 	// Below the limit, any cache may use the free memory. At the limit, memory moves to the cache
 	// in which it saves the most loads. All loads count the same in that decision, however long
 	// they take. Leave Options.MaxBytes at 0, except to cap a cache whose loads are much cheaper
@@ -162,14 +168,18 @@ type NodeOptions struct {
 	Zone string
 
 	// Weight sets this process's share of the keys, relative to the other processes. Raise it for a
-	// process that has more memory than the others. NewNode rejects numbers below 0 or above 100.
-	// Default 1. A Weight of 0 selects that default, so every member owns keys.
+	// process that has more memory than the others. For example, to give a larger machine twice as
+	// many keys, set its Weight to 2 and double its MaxBytes. NewNode rejects numbers below 0 or
+	// above 100. Default 1. A Weight of 0 selects that default, so every member owns keys.
 	Weight int
 
 	// LeaveTimeout is how long [Node.Run] may take to leave the cluster after its context ends.
 	// Entries that are not handed off to other processes by then are lost. Raise it for a large
 	// cache or a tight CPU limit: see the benchmarks for [how long a leave takes]. NewNode rejects
 	// a negative duration. Default 15 seconds.
+	//
+	// Your platform might kill the process sooner. By default, Docker Compose gives a process only
+	// 10 seconds to stop. Nomad and Fly.io give it only 5, according to their documentation.
 	//
 	// [how long a leave takes]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#how-long-a-leave-takes
 	LeaveTimeout time.Duration
@@ -186,7 +196,8 @@ type NodeOptions struct {
 	//
 	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise it
 	// can keep reusing a connection on which a restarting proxy answers in place of the peer, and
-	// writes then fail permanently. DisableKeepAlives does not close upgraded connections.
+	// writes then fail permanently. DisableKeepAlives does not close upgraded connections. Without
+	// a custom Transport, nodes normally recover from a proxy's restart within seconds.
 	//
 	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 	Transport http.RoundTripper

@@ -141,6 +141,9 @@ type Options struct {
 	// can cache uncommitted rows for the whole cluster. To point this out, the cache logs one
 	// warning if a loader reads a context value that has the methods Commit and Rollback.
 	//
+	// The option is also useful in unit tests, where it reveals a loader that depends on its
+	// caller's context values.
+	//
 	// Tracing, [Changed] and nested Gets still work with HideContext. For the functions passed to
 	// [Cache.GetOrLoad], see the rules there.
 	HideContext bool
@@ -180,6 +183,15 @@ type Options struct {
 	// a valid answer, such as "invalid argument", list it in NotFound instead. GetMany then leaves
 	// its key out, without an error.
 	//
+	// Some errors mean that a key has no value, but must not be overlooked by callers of GetMany.
+	// Make such an error wrap ErrNotFound, and list it in Errors:
+	//
+	//	var ErrSuspended = fmt.Errorf("tenant suspended: %w", peercache.ErrNotFound)
+	//
+	// The cache then treats it as "not found", but GetMany reports it along with the other keys'
+	// values. Callers must test for this error before they test for ErrNotFound, because it matches
+	// both.
+	//
 	// New panics if two sentinels in Errors and NotFound have the same text.
 	//
 	// If a cached error or "not found" answer refers to a map, a function or a lock, callers get it
@@ -209,6 +221,11 @@ type Options struct {
 	// only if you need a hard limit on that time. Default 0: a copy normally lives as long as the
 	// owner's entry. A negative CopyTTL turns copies off.
 	//
+	// A copy can be evicted earlier if the cache is short of memory. If CopyTTL is 0, existing
+	// copies also expire within 10 seconds when any process joins, leaves or fails. The same
+	// happens if a peer does not answer, so that this process cannot confirm that it has received
+	// every Remove.
+	//
 	// CopyTTL also limits how long a process keeps a value that it had to load itself because no
 	// owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is negative.
 	// CopyTTL does not apply to the entries that a process holds as a replica (see Replicas).
@@ -236,8 +253,8 @@ type Options struct {
 	// The pauses between retries grow from 100 ms to 5 seconds. A process that fetches a stale value
 	// from the key's owner keeps its local copy for at most a second.
 	//
-	// StaleFor also turns on refresh-ahead: an entry that is in use is reloaded shortly before it
-	// expires. That does not happen if the value:
+	// StaleFor also turns on refresh-ahead: an entry that is read twice in the last tenth of its
+	// TTL is reloaded before it expires. That does not happen if the value:
 	//
 	//   - was stored by Set, or was loaded by another process
 	//   - has a TTL of 100 ms or less
@@ -256,9 +273,13 @@ type Options struct {
 	// its keys, so StaleWait has to cover all their loads.
 	//
 	// A Get's deadline must allow more than 50 ms plus twice the duration of a load. Otherwise the
-	// Get returns the expired value even if the origin is healthy. After a failed or slow reload,
-	// Gets may return expired values at once for about half a minute. See [the guide] for
-	// details.
+	// Get returns the expired value even if the origin is healthy. If a request makes several Gets,
+	// their waits add up, and can use all of the request's time except the last 50 ms. To keep more
+	// time for other work, give the Gets a shorter deadline than the request's.
+	//
+	// After a failed or slow reload, Gets may return expired values at once for about half a
+	// minute. In a busy service, an outage therefore delays only the first few Gets. See
+	// [the guide] for details.
 	//
 	// A Get returns the expired value without waiting if the key's owner or replica lacks the
 	// option, or has a different Version.
@@ -338,10 +359,16 @@ type Options struct {
 
 	// Replicas is the number of processes that store each entry in addition to its owner. Set it to
 	// 1 if the origin cannot handle the reloads after a crash, or if one slow process must not
-	// delay Gets of cached keys. Default 0. New panics unless it is 0, 1 or 2.
+	// delay Gets of cached keys. Default 0. New panics unless it is 0, 1 or 2. A change takes full
+	// effect once you have deployed it to every process.
 	//
 	// Replicas that do not fit into memory lower the hit ratio. Choose MaxBytes so that the entries
 	// in use, counted 1 + Replicas times, take at most two thirds of the cluster's memory.
+	//
+	// Once a cache is full, it keeps replicas only for entries that other processes keep
+	// requesting. If those entries and their replicas fit into two thirds of the memory, a crash
+	// loses only a few percent of the crashed process's share of them. If several caches compete
+	// for NodeOptions.MaxBytes, however, a crash sometimes loses nearly half of that share.
 	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within
 	// its own MaxBytes. It answers if the owner has failed or [is slow]. See also

@@ -29,9 +29,11 @@ package peercache
 // Becoming ready also takes longer in these cases:
 //
 //   - The cluster is large, or some members do not respond, as described at [Node.Join].
-//   - The member that checks the URL does not find this process there. The process owns no keys
-//     until that is fixed, and logs once a minute what the member found instead. If the problem
-//     lasted over a second and a member hangs, the process needs up to 5 more seconds after the fix.
+//   - The member that checks the URL does not find this process there. A firewall, your
+//     authentication middleware or a mismatch of TLS authorities can cause that. The process owns
+//     no keys until that is fixed, and logs once a minute what the member found instead. The status
+//     page and the alert PeercacheProcessCannotJoin also report the problem. If it lasted over a
+//     second and a member hangs, the process needs up to 5 more seconds after the fix.
 func (n *Node) Ready() <-chan struct{} { return n.core.Ready() }
 
 // Peers returns the active members of the cluster, sorted by URL. The list includes this process

@@ -29,6 +29,9 @@ import (
 // StaleHits / Gets is not the share of Gets that returned an expired value, which can be many times
 // higher. A Get counts as a miss if it gets an expired value from a peer, or after waiting for a
 // reload (see [Options].StaleWait).
+//
+// If a cache has many entries but few hits, most of its keys are requested only once, and caching
+// them does not help.
 type Stats struct {
 	// Gets counts the keys requested by Get, GetMany and GetOrLoad. A key that is repeated in one
 	// GetMany counts again only if it is a hit.
@@ -78,7 +81,8 @@ type Stats struct {
 	// refused the request. A peer whose loads keep failing does not count.
 	PeerErrors int64
 
-	// Served counts the keys that peers requested from this process.
+	// Served counts the keys that peers requested from this process. If it grows much faster in the
+	// owner of a hot key than in other processes, local copies are saving too few requests.
 	Served int64
 
 	// HandoffHits counts the loads avoided because a previous owner had the entry in memory.
@@ -99,6 +103,10 @@ type Stats struct {
 
 	// Superseded counts the loads and fetches whose result was not stored, because their key was
 	// set or removed while they ran.
+	//
+	// A loader can cause this itself, if it updates a column such as last_used_at and every update
+	// triggers a Remove. Leave such a column out of the cached value, so that its updates need no
+	// Remove.
 	Superseded int64
 
 	// LateInvalidations counts the keys dropped because a peer's request showed that this process
@@ -108,11 +116,14 @@ type Stats struct {
 	// Verified counts the entries that Options.VerifyEvery compared with the origin.
 	Verified int64
 
-	// Mismatches counts the Verified entries that differed, as defined at Options.VerifyEvery.
+	// Mismatches counts the Verified entries that differed, as defined at Options.VerifyEvery. An
+	// entry counts only if it stays out of date for 5 seconds plus Options.OriginLag.
 	Mismatches int64
 
 	// Unstable counts the entries that could not be compared, because two loads of the key
-	// differed, or because only the order of a slice differed.
+	// differed, or because only the order of a slice differed. That is normal for values like
+	// access tokens, which are new in every load. To make other values comparable, sort their
+	// slices and leave out the current time.
 	Unstable int64
 
 	// Evictions counts the entries evicted to make room for others.
@@ -232,7 +243,8 @@ type NodeStats struct {
 	// BreakerTrips counts how often a circuit breaker has opened.
 	BreakerTrips int64
 
-	// Timeouts counts the requests abandoned because the peer sent nothing for too long.
+	// Timeouts counts the requests abandoned because the peer sent nothing for too long. If it
+	// keeps growing, a peer hangs or lacks CPU time.
 	Timeouts int64
 
 	// Connections is the number of open upgraded connections for requests to peers. It does not
@@ -268,7 +280,9 @@ type NodeStats struct {
 	// no longer in any peer's log.
 	Flushes int64
 
-	// Pauses counts how often the process was paused, or its clock jumped, by over 1.5 seconds.
+	// Pauses counts how often the process was paused, or its clock jumped, by over 1.5 seconds. A
+	// growing count can mean that the process lacks CPU time. If the garbage collector is using
+	// that time, lower the caches' MaxBytes.
 	Pauses int64
 
 	// Lag is how long this process has known that it is missing invalidations, or 0 if it is

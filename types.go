@@ -62,10 +62,11 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 // sync/atomic. unmarshal may keep its argument.
 //
 // To find data that the functions lose, the cache compares a sample of values with their
-// deserialized copies, as it does for Marshal methods. It logs the path of each field that differs,
-// which may include up to 24 characters of a map key. In a struct that has a lock, the comparison
-// skips unexported fields, and fields that contain a pointer, map or interface, because another
-// goroutine may be changing them. Such fields can be lost without a message.
+// deserialized copies, as it does for Marshal methods. For each type, it logs only the first field
+// that differs. The message has the field's path, which may include up to 24 characters of a map
+// key, but never the field's content. In a struct that has a lock, the comparison skips unexported
+// fields, and fields that contain a pointer, map or interface, because another goroutine may be
+// changing them. Such fields can be lost without a message.
 //
 // The cache cannot detect that a deploy changes the format that the functions use. Change
 // [Options].Version in such a deploy.
