@@ -46,7 +46,8 @@ const (
 //
 // It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. A HEAD
 // reads no chunk, and a range reads the whole chunks that it touches. A request with more than 32
-// ranges gets the whole file.
+// ranges gets the whole file. A client can resume an interrupted download with a range request that
+// has an If-Range header.
 //
 // # Headers
 //

@@ -43,6 +43,9 @@ type Options struct {
 	// cluster. Default 256 MiB, or only the node's limit if [peercache.NodeOptions].MaxBytes is
 	// set. If it is negative, the cache stores nothing.
 	//
+	// Leave room for a few hundred chunks, or lower ChunkSize. Otherwise the chunks of a popular
+	// file can evict each other.
+	//
 	// The manual says [what readers need] beyond the limit.
 	//
 	// [what readers need]: https://github.com/peercache/peercache/blob/main/docs/files.md#memory
@@ -53,6 +56,9 @@ type Options struct {
 	//
 	// If the source reports the same version again, the cache keeps the file's chunks, unless the
 	// version is guessed (see [Info].Guessed).
+	//
+	// If your files never change, set TTL to a day or more, so that Open rarely has to ask the
+	// source. The max-age in the origin's Cache-Control header has no effect on the TTL.
 	TTL time.Duration
 
 	// NotFoundTTL is how long the cache remembers that a file does not exist (negative caching).
@@ -97,7 +103,8 @@ type Options struct {
 	// 30 seconds, also if negative.
 	//
 	// A call that delivers nothing for a quarter of this time is canceled and repeated. That
-	// happens at most twice, and the time lost does not count against LoadTimeout.
+	// happens at most twice, and the time lost does not count against LoadTimeout. Raise
+	// LoadTimeout if your origin often takes a quarter of it to send the first byte.
 	LoadTimeout time.Duration
 
 	// Local declares that a Source of your own may have different files in each process, as during

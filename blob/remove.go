@@ -28,6 +28,11 @@ const maxConcurrentRemovals = 256
 // leading slash, URL escapes or a wildcard, Remove returns nil and the file stays cached.
 //
 // Each name costs as much as a call of [Cache.RemovePrefix], so prefer RemovePrefix for many files.
+//
+// A program outside the cluster can remove a file with a [peercache.Client], by passing the name of
+// the cache and the name of the file:
+//
+//	err := client.Remove(ctx, "files", "img/logo.png")
 func (c *Cache) Remove(ctx context.Context, names ...string) error {
 	for _, name := range names {
 		if err := checkName(name); err != nil {

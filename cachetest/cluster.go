@@ -129,6 +129,10 @@ type member struct {
 // cleanup. With -v, the output of every test and benchmark contains the nodes' log at level Info
 // and above. A healthy test logs no warnings.
 //
+// In a test cluster, a cache checks every value that it serializes, rather than a sample, for data
+// that the value's Marshal methods lose. A loss does not fail the test, so run the test with -v and
+// look for the warning.
+//
 // The nodes' addresses are in 127.0.0.0/16, so they need neither Secret nor Insecure. Nothing
 // outside the cluster can reach them.
 func NewCluster(tb testing.TB, n int) *Cluster {

@@ -196,13 +196,21 @@
 //     and its p99 went from 6.6 ms to 9.1.
 //   - writes: Without an event, none of 2,600 Removes took over 100 ms. In the rolling
 //     deploy, 27 (11–53) of 5,176 did, and after the kill, 55 (47–72) of 2,595. During the
-//     pause, 585 of 2,995 did, and when the machine vanished, 539 (519–621) of 2,596.
-//   - memory: The rolling deploy peaked at 227 MiB with or without a replica, and so did
-//     24 running loads of 100 KiB. In the export by one GetMany, the other processes
-//     peaked at 341 MiB with loads of 5 ms, but at 236 MiB with loads of 50 ms.
-//   - losses: No entries were lost in a rolling deploy with 1,000,000 small entries,
-//     or in immediate restarts and blue/green deploys with 100,000 entries. When one
-//     of five processes with 94% full caches left, its popular entries survived.
+//     pause, 585 of 2,995 did, and when the machine vanished, 539 (519–621) of 2,596. Only
+//     Removes that started in the first second of silence failed. Later ones succeeded,
+//     because the cluster dropped the silent process before their 2 seconds were up. No Get
+//     failed.
+//   - memory: The highest peak in three runs was 224 MiB under constant eviction. The
+//     rolling deploy peaked at 227 MiB with or without a replica, and so did 24 running
+//     loads of 100 KiB. With 256 running loads of 100 KiB in each process, or 24 of 1 MiB,
+//     the peak was 248 MiB. In the export by one GetMany, the other processes peaked at 341
+//     MiB with loads of 5 ms, but at 236 MiB with loads of 50 ms. When the export requested
+//     50 keys per call, memory peaked at 232 MiB.
+//   - losses: No entries were lost in a rolling deploy with 1,000,000 small entries, or in
+//     immediate restarts and blue/green deploys with 100,000 entries. Even with caches that
+//     were 94% full, a deploy lost none if each new process started before an old one
+//     stopped. When one of five processes with 94% full caches left, its popular entries
+//     survived.
 //   - leaves: No entry was lost, and no Get failed. A million values of 32 bytes took
 //     6.2 s, with 4.4 s of CPU time and 12 MiB of extra heap. With 100 bytes, they took
 //     6.6 s, 4.2 s and 15 MiB. The 16,400 values of 64 KiB in leave-1gib took 3.2 s, 1.7 s
@@ -221,6 +229,15 @@
 //
 // In the table "leaves", one of two processes leaves while the other makes 2,000 Gets per second. In the table
 // "joins", a larger cluster moves fewer entries per member, but each member still checks all its keys.
+//
+// These were the longest calls in the table "writes", as medians of three runs:
+//
+//	event             longest Remove, ms  longest Get, ms
+//	none              30                  12
+//	rolling deploy    162                 157
+//	kill              320                 131
+//	pause             2,031               325
+//	vanished machine  2,058               324
 //
 // The page shows medians. These are the ranges of the three runs, for the figures that varied most:
 //
@@ -317,8 +334,8 @@ import (
 // The next test takes four real processes through cold starts, deploys, kills and outages of Consul or etcd. When
 // the registry only supplied seeds, no write failed. With Follow, writes failed after kill -9 until the registry
 // dropped the process, and a cache without a loader had more misses while keys moved. Neither setup caused a stale
-// read or a failed Get, and values stored with Set survived every event except kill -9. For etcd, use -C
-// discovery/etcd.
+// read or a failed Get, and values stored with Set survived every event except kill -9. The published runs used
+// Consul 1.7.3 and etcd 3.4.16. For etcd, use -C discovery/etcd.
 //
 //	PEERCACHE_TEST=full go test -C discovery/consul -v -count 3 -timeout 30m -run TestDeploysServeNoOldValueAndFailNoWrite .
 //
@@ -327,7 +344,8 @@ import (
 // values for at most 16 seconds after a failover or a schema migration, or after the active Follower lost contact
 // with the cluster. It did so for under 3 seconds after one Follower handed over to another, or after PostgreSQL
 // restarted, crashed or moved to a new server. The Followers connect with target_session_attrs=read-write,
-// failovers lose no commits, and loaders switch to the new server at once.
+// failovers lose no commits, and loaders switch to the new server at once. The published runs used PostgreSQL 15
+// and 18.
 //
 //	PEERCACHE_TEST=full go test -C invalidation/postgres -v -run DatabaseYear   # Xeon
 

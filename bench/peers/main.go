@@ -67,6 +67,16 @@
 //
 // These results of the published runs supplement docs/benchmarks.md.
 //
+// With one caller and 100-byte values, a fetch without TLS had these latencies:
+//
+//	store      median, µs  99th percentile, µs
+//	peercache  52          116
+//	rueidis    60          118
+//	go-redis   48          99
+//	memcached  39          89
+//
+// With 256 callers, TLS lowered peercache's rate by 10%.
+//
 // The row of misses compares peercache with rueidisaside, which also loads each key only once.
 // The loads do nothing, so only the caches' own work counts. With a loader, a miss took about half
 // as much CPU time as in rueidisaside, and peercache handled twice as many per second. With

@@ -113,6 +113,20 @@
 // Ratios are computed within each run, so they don't exactly match the ratios of the medians. Low request rates
 // favour redis-csc, because peercache's background work then weighs more.
 //
+// The published runs used virtual machines that share their hosts with other machines, so the times are on the high
+// side, and vary by a factor of two between runs. Competing caches are measured in the same run, so the ratios
+// between them vary by at most a fifth.
+//
+// The first command, which has 4 processes and 1% writes, also gave these results:
+//
+//	store      loads per 100 Gets  answered in-process  stale reads per million  added memory
+//	peercache  1.0                 97%                  0                        110 MiB
+//	redis-csc  1.0                 95%                  29                       113 MiB
+//	redis      1.1                 0%                   0                        28 MiB
+//	otter      3.8                 96%                  57                       90 MiB
+//
+// The stale reads of otter and redis-csc happen while a removal is still on its way.
+//
 // The first command also measures groupcache. It cannot remove values, so its keys include the row's version, whose
 // lookup is not counted. It added 177 µs per request and 80 MiB, made 1.0 loads per 100 Gets, answered 59% of the
 // Gets in-process, and had no stale reads.
@@ -137,12 +151,22 @@
 //
 //	make bench-service FLAGS='-secret -processes 16 -starts 3 -workloads removes -removes 30,125,500,2000 -stores peercache -garbage 0 -settle 10s -rounds 1 -lead 500ms -time 1500ms'
 //
-// At those rates, one Remove took 7.5, 3.5, 1.4 and 0.6 ms of CPU time in the whole cluster. These figures and the
-// published ones include the CPU time of idle processes. At the highest rate, the machine was 75% busy.
+// It gave these results, whose CPU times include those of idle processes:
+//
+//	Removes per second  share of a core per process  CPU time per Remove in the cluster  median latency
+//	30                  1.5%                         7.5 ms                              2 ms
+//	125                 2.9%                         3.5 ms                              11 ms
+//	500                 4.6%                         1.4 ms                              14 ms
+//	2,000               8.3%                         0.6 ms                              21 ms
+//
+// From 125 Removes per second on, the cluster sent them in batches. The CPU time at the highest rate is optimistic:
+// the machine was 75% busy, so requests queued up and shared their wake-ups and messages.
 //
 // This one measures resident memory without GOMEMLIMIT, and with three limits, given as multiples of MaxBytes:
 //
 //	make bench-service FLAGS='-workloads cluster -processes 4 -stores peercache -memlimit 1.5,1.8,2.5 -callers 16 -rate 8000 -garbage 0 -time 30s -lead 5s -rounds 3'
+//
+// With a limit of 1.8 times MaxBytes, the published extra CPU time is 50%, but it was as little as 0% in one run.
 //
 // This one compares ten caches with one. It needs an idle machine, and prints the CPU time of one cache divided by that
 // of ten. The figures for caches that share a limit come from a test, as the comment below the imports explains.

@@ -34,6 +34,7 @@
 //
 // These results of the published runs supplement docs/benchmarks.md.
 //
+//   - hit: A hit in peercache allocates nothing, unless it has to copy a []byte.
 //   - loads: With a million keys and room for a tenth of them, peercache's Gets
 //     took about twice as long as otter's. With structs in a cache on a node, they
 //     took up to 2.6 times as long.

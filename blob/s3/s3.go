@@ -43,7 +43,9 @@ type Client interface {
 // handlers answer 502. The same happens if the client cannot get its credentials, as when STS
 // refuses its role.
 //
-// Size the client's pool of idle connections as for [blob.HTTP].
+// Size the client's pool of idle connections as for [blob.HTTP]. Over HTTP/2, retries can keep
+// using a dead connection for many minutes. To detect that sooner, configure the pings of the
+// client's transport, as described there too.
 //
 // The source is a [blob.SmallFileSource].
 //

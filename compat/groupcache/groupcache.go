@@ -83,7 +83,8 @@ type Getter interface {
 	//
 	// Give Get its own timeout. Unlike in the original, ctx does not end with the caller's context,
 	// but only after 24 hours. While a call hangs, every Get of its key waits for that call, in
-	// every process. Begin the method with:
+	// every process. Calls that hang can also use up your database connections. Begin the method
+	// with:
 	//
 	//	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	//	defer cancel()

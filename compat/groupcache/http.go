@@ -180,6 +180,9 @@ func (p *HTTPPool) logger() *slog.Logger {
 // the cluster. To find peers by gossip, call the node's Run method, or Join and Leave, instead of
 // Set. Processes on the same machine then need different ports in NodeOptions.Gossip.
 //
+// To add a cache that uses peercache's own API, pass this node to [peercache.New] as
+// [peercache.Options].Node. Your groups can stay as they are.
+//
 // The first call creates the node from the pool's fields. It panics if [peercache.NewNode] rejects
 // them.
 func (p *HTTPPool) Node() *peercache.Node {

@@ -74,12 +74,18 @@ type Options struct {
 // three if it is the first process. If Consul does not answer, the node becomes ready without peers
 // after 3 seconds, or 6 at worst. The README describes what happens [while Consul is down].
 //
+// If all processes start at once, even a ready process can miss Removes for a few tenths of a
+// second, until it has found its peers.
+//
 // After a failed query, Follow pauses for at most 10 seconds before it tries again. It logs the
 // first failure and the recovery.
 //
 // If Consul loses its data, each process registers again within a third of [Options].TTL. When
 // Follow suspects such a loss, it keeps the missing peers for 90 seconds. It drops a peer sooner if
 // that peer has stopped gracefully, unless Consul has failed or lost data in the last 90 seconds.
+// If the missing peers have in fact crashed, Sets and Removes fail while Follow keeps them: for 90
+// seconds, or longer if Consul fails again.
+//
 // If only Consul's servers lost their data, the agents can take 2 minutes to restore the list, or
 // longer with over 128 machines. The cluster may then split for a while.
 //

@@ -48,6 +48,9 @@ func Example_seeds() {
 
 // runWithSeeds is node.Run with seeds from etcd. gossip is the node's gossip address, as host:port.
 // If etcd is down at the start, it returns an error: a process without seeds would stay alone.
+//
+// While etcd is overloaded or down, running processes keep their peers. Only a process that starts
+// at that time can fail or find no seeds.
 func runWithSeeds(ctx context.Context, node *peercache.Node, client *clientv3.Client, gossip string) error {
 	const prefix = "/shop/seeds/"
 	const ttl = 60 // seconds after which the entry of a killed process expires

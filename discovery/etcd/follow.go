@@ -65,8 +65,9 @@ type Options struct {
 // {"url":"http://10.0.0.5:7947","zone":"eu-1a","weight":1}.
 //
 // Wait for [peercache.Node.Ready] before you use the caches: until then, a Remove reaches no other
-// process. The node becomes ready once Follow has listed the peers, or has failed to. The README
-// describes what happens [while etcd is down].
+// process. The node becomes ready once Follow has listed the peers, or has failed to. If all
+// processes start at once, even a ready process can miss Removes for a few tenths of a second,
+// until it has found its peers. The README describes what happens [while etcd is down].
 //
 // To stop, cancel ctx, wait for Follow to return, and then call [peercache.Node.Leave]. When ctx
 // ends, Follow removes the process from etcd and returns nil. The node keeps its last peer list.
@@ -76,7 +77,8 @@ type Options struct {
 // DialKeepAliveTimeout. The client drops a dead connection after the sum of the two. Prefer a
 // client certificate to a password. Checking a password costs etcd tens of milliseconds of CPU
 // time, and after etcd restarts, all processes log in at once and by default retry every second.
-// That can overload etcd until their leases expire.
+// That can overload etcd until their leases expire. A few dozen processes for each of etcd's cores
+// are enough to overload it, and a larger cluster can keep it overloaded for minutes.
 //
 // Failures of etcd have these effects:
 //

@@ -121,6 +121,9 @@ func Example_threeDeploys() {
 }
 
 // For the section "mailgun/groupcache" of README.md.
+//
+// There is no GetGroup, so keep the cache in a variable. A loader may return ErrNotFound by itself or wrapped. In place
+// of pool.Set, call either Node.Run or Node.SetPeers.
 func Example_mailgun() {
 	ctx := context.Background()
 	users := peercache.New("users", func(ctx context.Context, id string) (User, time.Duration, error) {
@@ -141,6 +144,10 @@ func Example_mailgun() {
 }
 
 // For the section "groupcache-go" of README.md.
+//
+// This example mounts Node.Handler instead of setting NodeOptions.Serve, and cancels Run's context in place of
+// Daemon.Shutdown. In place of SetPeers, call either Node.Run or Node.SetPeers. Options.CacheFactory and Options.HashFn
+// have no equivalent, because the eviction policy and the hash function are fixed.
 func Example_groupcacheGo() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -165,6 +172,15 @@ func Example_groupcacheGo() {
 }
 
 // For the section "galaxycache" of README.md.
+//
+// The features of galaxycache that the page does not list translate as follows:
+//
+//   - Codec, StringCodec, jsoncodec and protocodec are not needed, although you can set Options.Codec.
+//   - For reads that never load, call Get on a cache without a loader.
+//   - The jitter of WithGetTTL is fixed at 5%, and WithPreviousPeerPeeking is always on.
+//   - WithPromoter and WithHotCacheRatio have no equivalent, because local copies follow fixed rules.
+//   - Peers always use HTTP, so there is no equivalent of gRPC between peers.
+//   - In place of OpenCensus, use peercacheotel or peercacheprom.
 func Example_galaxycache() {
 	ctx := context.Background()
 	users := peercache.New("users", func(ctx context.Context, id string) (User, time.Duration, error) {
@@ -189,6 +205,14 @@ func Example_galaxycache() {
 }
 
 // For the section "Olric" of README.md.
+//
+// The features of Olric that the page does not list translate as follows:
+//
+//   - A pipeline of Gets becomes GetMany.
+//   - ReplicaCount becomes Options.Replicas, which counts only the extra copies.
+//   - The nearest equivalent of Scan is Cache.Keys, which lists only this process's keys.
+//   - EvictionPolicy has no equivalent.
+//   - Clients outside the cluster cannot read or set values, but a Go program can remove keys through Dial.
 func Example_olric() {
 	ctx := context.Background()
 	users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node, Replicas: 1})
@@ -210,6 +234,9 @@ func Example_olric() {
 }
 
 // For the section "go-redis/cache" of README.md.
+//
+// To delete keys from another program, use Dial. DeleteFromLocalCache is not needed, because Remove drops the local
+// copies in every process.
 func Example_redisCache() {
 	ctx := context.Background()
 	users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
@@ -224,6 +251,18 @@ func Example_redisCache() {
 }
 
 // For the section "otter, ristretto and sturdyc" of README.md.
+//
+// These details supplement the table on that page:
+//
+//   - GetOrLoad can also replace a get-or-load call. GetMany loads in one query if the cache comes from NewBatch.
+//   - A Set is visible at once, so there is no need for ristretto's Wait.
+//   - otter's InvalidateAll and ristretto's Clear become Clear. There is also RemovePrefix.
+//   - With StaleFor, the TTL says when to refresh. To serve stale values mainly when loads fail or are slow
+//     (stale-if-error), add StaleWait. That replaces the synchronous refreshes of sturdyc's WithEarlyRefreshes.
+//   - NotFoundTTL replaces sturdyc's WithMissingRecordStorage. It applies to ErrNotFound, and to the errors in
+//     Options.NotFound. otter does not cache its ErrNotFound.
+//   - Keys are strings, as in sturdyc, or typed keys (see Keyed). otter accepts any comparable type, and ristretto
+//     several types.
 func Example_oneProcess() {
 	ctx := context.Background()
 	users := peercache.NewBatch("users", func(ctx context.Context, ids []string) (map[string]User, time.Duration, error) {

@@ -18,9 +18,19 @@ type Store interface {
 
 // A sharedStore is a Store that all processes share. Each key is stored by one process, its owner.
 //
+// Your own interface may differ from Store. If it has no context, pass context.Background(). If it
+// has its own error for a miss, return that in place of ErrNotFound. If it returns no errors, treat
+// an error from Get as a miss, and log the errors from Set and Remove.
+//
 // A full cache evicts the most recently set values last, so that they have time to be read. Those
 // values can claim only about a third of MaxBytes. Even a flood of Sets therefore leaves room for
 // the values that are in use.
+//
+// Because it makes room for every value that you set, however unpopular, a full cache has a lower
+// hit ratio than it would with a loader. The difference is about one percentage point if a few keys
+// get most reads, and more if you loop over more keys than fit. A full cache also drops some
+// replicas. To make room, raise MaxBytes, shorten the TTLs, or remove one-time codes once they are
+// used.
 //
 // When a process joins or leaves, some keys move to a new owner. In rare cases, a Get then misses a
 // value that has not expired:
@@ -49,6 +59,9 @@ func (s sharedStore) Delete(ctx context.Context, key string) error {
 func render(_ context.Context, path string) ([]byte, error) { return []byte("<h1>" + path), nil }
 
 // getOrRender is how a program reads through a Store.
+//
+// Each Set costs at least as much as a Remove. A Set with a short timeout, like this one, is not
+// batched, so it adds traffic in a busy cluster.
 func getOrRender(ctx context.Context, pages Store, path string) ([]byte, error) {
 	if page, ok, _ := pages.Get(ctx, path); ok {
 		return page, nil

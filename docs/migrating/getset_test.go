@@ -90,8 +90,11 @@ func costsOfMisses(t *testing.T, processes int, hasLoader bool) (reads int64, re
 	return reads, requestsPerMiss
 }
 
-// TestCostsOfGetAndSet measures the cost of a miss with Get and Set, and with a loader.
-// docs/benchmarks.md quotes the numbers of requests.
+// TestCostsOfGetAndSet measures the cost of a miss with Get and Set, and with a loader. With ten
+// processes, a miss causes about eleven requests between processes with Get and Set, and about one
+// with a loader. To print the figures, run:
+//
+//	PEERCACHE_TEST=full go test -v -run TestCostsOfGetAndSet ./docs/migrating
 func TestCostsOfGetAndSet(t *testing.T) {
 	testtier.Slow(t)
 	for _, processes := range testtier.FullOr([]int{3, 10}, []int{3}) {

@@ -64,7 +64,9 @@ const (
 // that its Do method handles only Set, Peek and Push.
 //
 // The transport calls the methods one at a time, on the goroutine that reads the peer's requests.
-// They need no lock, but must neither block nor call the user's code.
+// They need no lock, but must neither block nor call the user's code. The exception is the user's
+// logger, which they may call for a rare event, such as the first request for another type of
+// values.
 type Session struct {
 	caches   *Caches
 	protocol *invalidation.Protocol

@@ -2,6 +2,9 @@
 // Package peercache describes a cache in a [Config], and wraps the resulting [Cache] in the typed
 // API.
 //
+// The engine is not generic, because one engine for all types is smaller, and peers exchange bytes
+// anyway.
+//
 // The entries of a cache and its in-flight calls live in package store, and the engine holds none
 // of the store's locks. The engine does the work around that state: it gets missing values from
 // peers or from the user's loader, answers the requests of peers, and carries out writes.

@@ -16,6 +16,8 @@ import (
 // The replica answers only from its memory. If the owner is slow because it is loading the key, the
 // replica does not have the value yet, and must not load it a second time.
 //
+// Replicas are not used to spread the reads of hot keys, because local copies already do that.
+//
 // Fetches have no timers of their own. Time is divided into ticks, and the fetches that began in the
 // same tick share a bucket. Once per tick, a single timer hedges the fetches in the old buckets that
 // are still running.

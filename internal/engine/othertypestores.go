@@ -24,6 +24,9 @@ import (
 // each grows with its entries. The cache's own store, called the host, gets the rest, which is at
 // least half. If the cache has no limit other than the node's, nothing is divided: each store
 // competes for the node's memory like a separate cache.
+//
+// An alternative would be to give each type of values its own ring. But the first process of a
+// release that changes the type would be alone in its ring, and would have to hold all entries.
 
 const (
 	// maxOtherTypes limits the other types of one cache, so that a peer with a bug cannot create

@@ -44,6 +44,10 @@ import (
 //     outgoing TCP, but blocks all UDP and all incoming traffic.
 //   - It meets another process that was cut off. Both believe that they are back in the cluster,
 //     until one of them reaches the rest.
+//
+// An alternative to doubting values would be to empty the caches when a cut-off ends. But the last
+// survivor of a crash would then lose all its values as soon as a new process started, even while the
+// origin is down.
 
 const (
 	// During a cut-off, a new epoch begins every epochTime, and the process trusts the values of the

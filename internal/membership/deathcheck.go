@@ -34,6 +34,15 @@ import (
 // looks like a death. So the check is repeated, and the verdict is revoked if the process answers.
 // The network policies of k3s, for example, refuse the connections that they block.
 //
+// Whether the ports of a crashed process refuse connections depends on where it ran:
+//
+//   - Directly on a machine that keeps running, they do.
+//   - In a container that Kubernetes restarts in the same pod, they do if both ports are outside any
+//     service mesh.
+//   - In a container with published ports, they do if the host refuses connections to both.
+//   - In a container with its own IP address, as with Compose or awsvpc, they may not, because the
+//     address can vanish too.
+//
 // According to Go's source, Windows reports a refused connection 2 seconds late, except on loopback.
 // The proof then probably comes too late for a waiting Remove. That is untested.
 

@@ -15,6 +15,13 @@
 // the first thing that a user runs, so parameter sweeps and random trials use [PlainOr] to stay
 // small there. They have their usual size in the processes tier, which .ci/run runs for every
 // change. [FullOr] makes them longer in the full tier, and they are longest in the soak tier.
+//
+// # Writing a test
+//
+// Name a test for what it claims, and write it with package testing, go-cmp and, where possible,
+// the public API. A test must give the same verdict with any number of cores and in any time zone.
+// Give it a fixed amount of work, such as 1,000 inputs, rather than as much as fits in a second. If
+// a result still varies, check the median of several runs.
 package testtier
 
 import (

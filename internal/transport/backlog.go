@@ -13,6 +13,11 @@ import "github.com/peercache/peercache/internal/base/clock"
 //   - a value is freed as soon as it is written;
 //   - answers from memory, which go straight to the queue, do not wait behind the whole backlog.
 //
+// The backlog is limited, so that a peer that never reads its answers cannot use up this process's
+// memory. If a value does not fit, connAnswers.Answer replaces it with Status_LARGE, and the peer
+// asks again on a connection for large values. If the backlog of that connection is full too, the
+// answer is Status_BUSY.
+//
 // The mutex of the serverConn guards its backlog. The zero value is an empty backlog.
 type backlog struct {
 	answers []backloggedAnswer // oldest first

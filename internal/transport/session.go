@@ -67,7 +67,8 @@ type Session interface {
 	// Get answers a request for values. q is valid only until Get returns.
 	Get(q *Get, r Reply)
 
-	// Do answers any other request with a single response, even if its operation is unknown.
+	// Do answers any other request with a single response, even if its operation is unknown. Unlike
+	// the keys of a Get, the keys in req may be kept without copying them.
 	Do(req *wire.Request, r Reply)
 }
 

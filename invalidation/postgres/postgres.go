@@ -245,13 +245,15 @@ type Table struct {
 	// [peercache.ErrInvalidKey]) are ignored.
 	//
 	// Take care with the [spelling of a key]: if it differs from the key in the cache, there is no
-	// warning.
+	// warning. To find such keys, check the cache with [peercache.Cache.Verify] after their rows
+	// have changed.
 	//
 	// For a [peercache.Keyed], a key or prefix that cannot match any of its keys removes nothing.
 	// The Follower logs that once for each cache, and continues.
 	//
 	// If Keys asks for a column that the server did not send, the whole cache is cleared, and the
-	// log explains how to make the server send it.
+	// log explains how to make the server send it. [Replication] normally does not receive
+	// generated columns, so build keys from the columns that they are computed from.
 	//
 	// If Keys panics, for example because it cannot parse the "" of a NULL, the whole cache is
 	// cleared too. Only the first panic for each table is logged, with its stack. [Stats].Clears
@@ -353,6 +355,8 @@ type Stats struct {
 	// Lag is how long the oldest unread part of the server's write-ahead log has been waiting for
 	// [Replication] to read it. It is measured once a second. It is 0 for [Notifications], and while
 	// Connected is false.
+	//
+	// A huge transaction can cause lag, even if it changes only tables that are not followed.
 	Lag time.Duration
 }
 
@@ -525,6 +529,10 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // and without TLS. If the server becomes read-only and fails the configuration's ValidateConnect,
 // Run reconnects as soon as a new connection passes that check (see [failovers and moves]). For a
 // password that expires, see the ExpiringPassword example.
+//
+// To keep the Follower's role from writing, grant it no write privileges. Do not set
+// default_transaction_read_only on the role, because every server would then look read-only to
+// target_session_attrs=read-write.
 //
 // [refused a set-up]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#refused-set-ups
 // [failovers and moves]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/maintenance.md#failovers-and-moves

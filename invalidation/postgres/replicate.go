@@ -30,8 +30,9 @@ import (
 //
 // Create the publication by following [the README's steps], because a published table refuses
 // UPDATE and DELETE unless it has a usable replica identity, such as a primary key that is not
-// DEFERRABLE. The Follower warns if one of its tables or their partitions has none, and still
-// follows that table.
+// DEFERRABLE. PostgreSQL enforces this for cascading updates and deletes too, and even if no
+// Follower is running. The Follower warns if one of its tables or their partitions has no such
+// identity, and still follows that table.
 //
 // If keys use columns outside the primary key, the table needs REPLICA IDENTITY FULL. Each update
 // then writes the whole old row to the server's log. For a row with 10 kB of text, updating a

@@ -38,6 +38,17 @@ const maxKeys = 10
 // tracer, or its spans will be missing from the traces. If a request is not sampled, that decision
 // reaches the loader too, in whichever process it runs.
 //
+// Tracing adds no allocations to a Get that finds its value in local memory. It adds about 76
+// allocations to a fetch from a peer, counting both processes, even if the request is not sampled.
+//
+// # Attributes
+//
+// Every span has the attributes peercache.cache, the cache's name, and peercache.keys, the number
+// of keys. With [Options].Keys, cache.key lists up to ten of the keys.
+//
+// A cache.get span also has cache.hit, which is always false, because only misses are traced. A
+// peercache.fetch span has server.address and server.port, which name the peer that was asked.
+//
 // A failed span has the attribute error.type. Its value depends on what the error is or wraps:
 //
 //   - A panic in the loader is "*peercache.PanicError".

@@ -1,5 +1,8 @@
 # Alert rules for peercache. A cluster is all processes with the same job and namespace. If your targets
 # have no label "namespace", leave it as it is: it then counts as empty.
+#
+# Once you fix a fault, its alert resolves within five minutes. PeercacheDiffersFromOrigin can take an hour,
+# and PeercacheInvalidationsLate ten minutes in a process with a release up to v0.4.0.
 groups:
   - name: peercache
     rules:

@@ -1,6 +1,10 @@
 // Package realtypes tests that the types of widely used libraries pass through a cluster as docs/values.md says.
 // It is a module of its own, so that these libraries are no dependencies of peercache.
 //
+// The tests confirm that pgx's pgtype, sql.Null, GORM's Model, oauth2.Token (including Extra),
+// shopspring's decimal and Google's uuid arrive unchanged. An ent entity keeps the edges that were
+// loaded.
+//
 // These types can be cached, but may arrive changed:
 //
 //   - GORM's datatypes.JSONType[T] keeps only what JSON keeps, and the cache logs a warning.

@@ -14,6 +14,14 @@ import (
 )
 
 // What pages show and name has to exist: code, files, headings and lines of the log.
+//
+// No test checks that a text is in the right place, so follow these rules by hand:
+//
+//   - The first comment of a package or file explains how it works.
+//   - ARCHITECTURE.md explains how packages work together, and records rejected designs that span
+//     packages. Users should never need its glossary.
+//   - Behaviour with SetPeers belongs in docs/setpeers.md.
+//   - A troubleshooting table must give each symptom's cause and fix.
 
 // Lines are compared without their indentation, because pages show parts of functions and comments.
 func flat(text string) string {

@@ -20,6 +20,9 @@
 // starts 2 to 5 seconds after its pod. After Leave, its address refuses connections for half a
 // second, and is silent from then on.
 //
+// In the published runs, which had TLS, replacing a quarter of the processes at a time caused no
+// failed write, and at most 11 extra loads for 5,000 cached keys.
+//
 // In the table, a phase lasts until 2 seconds after all nodes agree on the members. "Extra loads"
 // are loads of a value that was loaded before. "Requests" are writes to a process's outgoing
 // connections, including handshakes but not gossip.
