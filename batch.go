@@ -28,7 +28,9 @@ import (
 // Options.MaxLoads or a [Limiter]. Each call counts as one load against these limits.
 //
 // One GetMany can therefore cause a query in every process, where a service without the cache would
-// make only one. If the hit ratio is low, read such keys from the origin directly.
+// make only one. If the hit ratio is low, read such keys from the origin directly. To check whether
+// the cache increases your number of queries, add up [Stats].LoadCalls over all processes, and
+// compare the sum with your number of GetMany calls.
 //
 // # Results
 //
@@ -48,6 +50,10 @@ import (
 // If a row is missing, leave it out of vs and continue. If the loader stops there and returns
 // ErrNotFound or an error from Options.NotFound, all the keys that it has not read yet count as
 // "not found" too.
+//
+// If the values are lists, such as the comments on each post, return the empty lists too. Otherwise
+// a post without comments is "not found". That answer is not cached by default, so every read of
+// those comments causes another query.
 //
 // If the origin would refuse a key, such as a malformed UUID, leave that key out of the query.
 // Otherwise one user's bad key makes the keys of other users fail.

@@ -499,7 +499,8 @@ func (c *Cache[V]) Clear(ctx context.Context) error {
 //
 // RemovePrefix costs more than Remove, because each process scans all the keys that it holds. A
 // scan takes about 0.1 s for a million keys, and the process keeps serving meanwhile. The call
-// waits at most a quarter of a second for each process's scan.
+// waits at most a quarter of a second for each process's scan. To keep the scan short, put the keys
+// that you remove by prefix, such as the pages of lists, in a cache of their own.
 //
 // Calls in quick succession share one scan. Their keys are gone at once, even from [Cache.Stats],
 // but freeing the memory may then take 2 s per million entries. Until it is freed, a full cache may
@@ -538,6 +539,11 @@ func (c *Cache[V]) addKeyTypeError(err error, keys []string, prefix string) erro
 //
 // After Resize(-1), the cache stores nothing, but each read still goes to the key's owner. To
 // [switch a cache off], also make your reads call the origin directly, and keep calling Remove.
+//
+// Until the cache is off in all processes, a process whose cache is off still loads keys for the
+// others. During a deploy that switches the cache off, ignore warnings that a stopping process
+// could not pass its entries on. After you switch the cache on again, expect the most queries to
+// the origin while the cache is still empty.
 //
 // [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#switching-a-cache-off-and-on
 func (c *Cache[V]) Resize(maxBytes int64) {
@@ -581,4 +587,7 @@ func (c *Cache[V]) Keys() iter.Seq[string] { return c.core.Keys() }
 
 // Stats returns the cache's statistics. Do not call it for each request: soon after a
 // [Cache.RemovePrefix], it may have to scan all keys, so that removed entries are not counted.
+//
+// A metrics scrape or the status page can cause the same scan. If you constantly remove prefixes
+// from a large cache, read its statistics rarely, or remove single keys instead.
 func (c *Cache[V]) Stats() Stats { return statsOf(c.core.Stats(), c.verifier.Stats()) }

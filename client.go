@@ -50,7 +50,8 @@ type Client struct{ core *client.Client }
 //
 // Use Dial in a job, or in a worker that does not create the service's caches. If such a worker
 // joined the cluster, it would own a share of the keys. Gets of those keys would stay correct, but
-// would take extra requests.
+// would take extra requests. The worker would also have nowhere to put the entries that are handed
+// to it during a deploy, so those entries would be lost.
 //
 // Pass the URLs that the members passed to [NewNode], not their gossip addresses. One URL is
 // enough, because each answer names other members. However, a rolling deploy may replace all of
@@ -73,7 +74,8 @@ type Client struct{ core *client.Client }
 //   - Members without a Secret or TLS accept clients only if they set Insecure. That holds even on
 //     loopback, where a client looks like an outsider who comes through a reverse proxy.
 //
-// [Guard the credentials] of a client.
+// [Guard the credentials] of a client. If another team only needs to remove keys, give that team an
+// endpoint in your service that calls Remove.
 //
 // Dial returns an error if a URL or an option is malformed, or if no member accepts the client. In
 // the second case, the error gives a reason for each URL, as does the error of a later call that

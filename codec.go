@@ -114,8 +114,9 @@ import (
 // If a process receives the name of a constant that it does not know, it logs "cannot decode a
 // peer's value", and loads the key itself. That is harmless during a deploy.
 //
-// An Unmarshal method may turn a name into a pointer to a package variable, such as a currency. It
-// must then do so for every value that refers to the variable. If it does so only for some amounts
+// An Unmarshal method may turn a name into a pointer to a package variable, such as a currency. The
+// cache restores that pointer even if all the struct's fields are exported. The method must then
+// set the pointer in every value that refers to the variable. If it does so only for some amounts
 // of money, for example, Get may return a changed value. A process whose release lacks the variable
 // treats it like an unknown constant.
 //

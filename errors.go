@@ -104,7 +104,8 @@ func ErrorType[E error]() error {
 // "not found" in a PeerError.
 //
 // The error's text contains the peer's URL and [a part of the key], so do not show it to the users
-// of your service.
+// of your service. Errors, logs and traces abbreviate long keys, but they can still show a whole
+// key if the loader quotes it in an error or a panic.
 //
 // [a part of the key]: https://github.com/peercache/peercache/blob/main/docs/keys.md#long-keys-and-secret-keys
 type PeerError struct {

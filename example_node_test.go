@@ -362,6 +362,12 @@ func ExampleNode_Run() {
 // label a pod in the namespace can reach port 7947, but still needs the secret. The example service has its
 // own manifests, in examples/service/deploy/kubernetes.yaml.
 //
+// To collect metrics, use the Prometheus configuration in telemetry/peercacheprom/README.md. If the program
+// serves the status page on port 6060, forward that port, and then read the page:
+//
+//	kubectl port-forward deploy/users 6060 &
+//	peercache status http://localhost:6060/debug/peercache/
+//
 // If a network plugin blocks new pods at first, sleep before calling Run. The readiness probe's
 // initialDelaySeconds does not help, because it delays only the probe.
 //

@@ -44,6 +44,9 @@ import (
 // first time that a function runs for LoadTimeout, and one when a function takes a transaction from
 // its context.
 //
+// If load wraps code that takes no context, the cache cannot cancel that code. Set LoadTimeout
+// above the code's longest running time, because a result that arrives later is never stored.
+//
 // load counts against Options.MaxLoads and the [Limiter] in this process, whichever process owns
 // the key. If these limits refuse it, a caller in another process runs its function instead. If
 // there is no such caller, the callers get [ErrOverloaded].
@@ -92,7 +95,8 @@ import (
 // it gets it. The other callers first take turns and then run their own functions, as for a key
 // that keeps failing. However, such a value is not a failure, so a process lets more functions for
 // that key run at once. Because of the waiting, a call can take up to about five times as long as
-// its function alone.
+// its function alone. If you know in advance that a value is private, skip the cache, or put the
+// user's ID into the key.
 //
 // One such key can take two thirds of the loads that Options.MaxLoads and the Limiter allow, and
 // several such keys can take them all. If their callers get ErrOverloaded, raise MaxLoads or the

@@ -2,6 +2,8 @@ module github.com/peercache/peercache
 
 go 1.26.0
 
+// Adding peercache to a program might upgrade modules that the program already uses. That includes the Prometheus client,
+// because go-metrics, an indirect dependency, asks for a minimum version of it.
 require (
 	github.com/golang/protobuf v1.5.4
 	github.com/google/go-cmp v0.7.0

@@ -48,6 +48,9 @@ import (
 //   - Gossip cannot be protected: the node has TLS but no Secret, or it has a Secret under
 //     GODEBUG=fips140=only.
 //
+// Under fips140=only, the strict mode of FIPS 140-3, gossip's encryption is forbidden, so use
+// [Node.SetPeers] instead. With fips140=on, everything works.
+//
 // Join also fails if no seed accepts this process and one of the seeds disagrees with it about the
 // secret: the secrets differ, or only one side has a secret. After this error, the node has left
 // and cannot join again. If one process is running and Join fails like this in all the others, the
@@ -61,6 +64,8 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 // It combines [Node.Join] and [Node.Leave] in one call, for the main function of a service or for
 // an errgroup.
 //
+// The library handles no signals, so your program must handle SIGTERM, and end ctx when it arrives.
+//
 // The node answers peers until Run returns, so keep the database that your loaders use open until
 // then. If you mount [Node.Handler], see there for when to start and stop your server.
 //
@@ -68,6 +73,10 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 // another goroutine called Leave. If Join fails, Run returns that error at once. If leaving takes
 // longer than LeaveTimeout, Run returns context.DeadlineExceeded. It is an error to call Run after
 // the node has left.
+//
+// In a framework that has start and stop hooks, such as fx, call Join in the start hook and Leave
+// in the stop hook, each with its hook's context. Do not pass the start hook's context to Run,
+// because the node would leave when that context ends.
 func (n *Node) Run(ctx context.Context, seeds ...string) error {
 	// Only a Leave that finished before this call is an error. One that is concurrent with Run is
 	// an orderly shutdown.

@@ -41,6 +41,8 @@ import (
 // Floats, pointers and interfaces that lack the two methods are not allowed. Neither is time.Time,
 // because equal instants can have different texts. Use an integer instead, such as Unix seconds.
 //
+// To include a list in a key, such as search tags, sort the list and join it into one string.
+//
 // UnmarshalText must restore a key that is == to the original. Otherwise calls with that key return
 // [ErrInvalidKey]. Get skips this check on a cache hit.
 //

@@ -59,6 +59,9 @@ type NodeOptions struct {
 	// decoding it. NewNode rejects a secret that has fewer than 16 bytes, or that only repeats a
 	// few bytes.
 	//
+	// Requests are encrypted with TLS 1.3, and gossip with AES-256-GCM. A node that rejects someone
+	// for lacking the secret logs "refused strangers", at most once a minute.
+	//
 	// If a process joins while another is leaving, [Node.Join] may take 2 seconds. Without a secret,
 	// the first Sets and removals may then take up to a second.
 	//
@@ -66,7 +69,11 @@ type NodeOptions struct {
 	Secret []byte
 
 	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret].
-	// Default none.
+	// If you follow those steps, no request fails. Default none.
+	//
+	// Most services need to rotate the secret only once a year. Large clusters should do so more
+	// often, because NIST SP 800-38D allows only 2³² gossip packets for each encryption key. A
+	// cluster of 200 processes sends that many in about a month.
 	//
 	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
@@ -94,8 +101,9 @@ type NodeOptions struct {
 	//     InsecureSkipVerify, and set ClientAuth to tls.RequireAnyClientCert.
 	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
 	//
-	// Certificates are checked only when a connection is opened. For renewals, leaks, and adding
-	// TLS to a running cluster, see the [guide to mutual TLS].
+	// Certificates are checked only when a connection is opened, and a connection can stay open
+	// until one of its two processes leaves the cluster. For renewals, leaks, and adding TLS to a
+	// running cluster, see the [guide to mutual TLS].
 	//
 	// [guide to mutual TLS]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
 	TLS *tls.Config
@@ -121,6 +129,9 @@ type NodeOptions struct {
 	// If the URL's address does not belong to this machine, for example behind NAT, set the host of
 	// Gossip to 0.0.0.0 or [::]. The server then listens at the URL's port on all addresses.
 	//
+	// If a container's port is published under a different number, put the host's port in the URL,
+	// leave Serve unset, and mount Node.Handler on your own server.
+	//
 	// [timeouts and limits on connections]: https://github.com/peercache/peercache/blob/main/docs/security.md#limits-on-floods
 	Serve bool
 
@@ -130,6 +141,9 @@ type NodeOptions struct {
 	//
 	// When you size a process, expect its caches to fill up. Leave a margin, because the processes'
 	// shares of the keys differ by about 5%.
+	//
+	// The limit does not cover the buffers of connections, or the node's bookkeeping about the
+	// cluster. Without GOMEMLIMIT, a process can take more than 3 times MaxBytes during a deploy.
 	//
 	// Below the limit, any cache may use the free memory. At the limit, memory moves to the cache
 	// in which it saves the most loads. All loads count the same in that decision, however long
@@ -195,9 +209,10 @@ type NodeOptions struct {
 	// [a proxy that refuses the upgrade].
 	//
 	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise it
-	// can keep reusing a connection on which a restarting proxy answers in place of the peer, and
-	// writes then fail permanently. DisableKeepAlives does not close upgraded connections. Without
-	// a custom Transport, nodes normally recover from a proxy's restart within seconds.
+	// can keep reusing a connection on which a restarting proxy answers in place of the peer, for
+	// example with status 404, and writes then fail permanently. DisableKeepAlives does not close
+	// upgraded connections. Without a custom Transport, nodes normally recover from a proxy's
+	// restart within seconds.
 	//
 	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 	Transport http.RoundTripper

@@ -27,7 +27,8 @@ import (
 //
 // All processes should give a cache the same options. Apart from the [Codec], the options may
 // differ for a while, as they do during a rolling deploy. Each process then applies its own limits
-// to the entries that it holds.
+// to the entries that it holds. When you deploy a new option, do not rely on it until every process
+// has it.
 //
 // The comments below use three terms. The origin is the database or API that the loader reads. A
 // key's owner is the process that loads and stores the key for the cluster. A removal is a call of
@@ -38,6 +39,9 @@ type Options struct {
 	// Node shares the cache with the other processes of the node's cluster. Default nil: the cache
 	// serves only this process, and logs to slog.Default(). It is easy to forget Node without
 	// noticing, because Remove still returns nil.
+	//
+	// A cache without a node opens no ports, and runs no goroutines while it is idle unless
+	// VerifyEvery is set.
 	Node *Node
 
 	// Client lets [a job] or command that shares code with the service remove keys from the
@@ -48,6 +52,10 @@ type Options struct {
 	// the removal fails and may never be sent. If the context has already ended before the call,
 	// the removal is still sent and awaited, which takes some seconds if the cluster is
 	// unreachable.
+	//
+	// A job that calls Remove in a loop should stop at the first error other than a
+	// [*PartialError], because every call blocks for some seconds while the cluster is unreachable.
+	// For a job that shares the service's code, see examples/postgres/shop/job.go.
 	//
 	// The removals of other processes do not reach this cache, so it stores nothing, regardless of
 	// MaxBytes and Resize. Each Get, GetMany and GetOrLoad runs its own load, within the limits on
@@ -63,6 +71,10 @@ type Options struct {
 	// MaxBytes limits the memory that this cache uses in this process. Default 64 MiB, or only the
 	// node's limit if [NodeOptions].MaxBytes is set. The process needs more memory than this limit.
 	// See the manual for [what an entry counts] and [how much memory the process needs].
+	//
+	// Cached errors and "not found" answers are entries too, and count against the limit. If the
+	// cache has no room for both the serialized form and the Go value of a very large entry, every
+	// Get has to deserialize it.
 	//
 	// If MaxBytes is negative, the cache stores nothing. That alone does not [switch a cache off],
 	// because each read still goes to the key's owner and shares the owner's loads.
@@ -81,6 +93,9 @@ type Options struct {
 	//     entries replace many small ones
 	//   - part of the cached error of a batch. Each key is charged a share of the error, but all of
 	//     it stays in memory until the last of those keys is gone.
+	//
+	// A running Set holds its value outside this limit, and so does a Get that waits for a reload
+	// (see StaleWait). Nothing limits the total size of those values.
 	//
 	// However high MaxBytes is, a value is not cached if it exceeds 16 MiB when serialized. A cache
 	// with neither a node nor CloneValues does not serialize values, and applies that limit to the
@@ -370,6 +385,9 @@ type Options struct {
 	// loses only a few percent of the crashed process's share of them. If several caches compete
 	// for NodeOptions.MaxBytes, however, a crash sometimes loses nearly half of that share.
 	//
+	// If a cache with replicas is over three-quarters full, wait two seconds after a new process
+	// joins before you stop an old one. Otherwise the deploy can lose a few percent of the entries.
+	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within
 	// its own MaxBytes. It answers if the owner has failed or [is slow]. See also
 	// [NodeOptions].Zone, and the measurements of [the loads after a crash].
@@ -461,10 +479,11 @@ type Options struct {
 	// Even with CloneValues, never save a cached row back to the database: it may be out of date,
 	// and no TTL repairs the old values once they are written there.
 	//
-	// With the option, each Get, GetMany, Peek and Lookup deserializes the value, so a hit
-	// allocates, and takes longer for a larger value. The loader and the caller of Set may also
-	// keep modifying the values that they gave to the cache. Values follow
-	// [the rules of serialization] even in a cache without a node.
+	// With the option, the cache stores only the serialized form of each value, whether or not it
+	// has a node. Each Get, GetMany, Peek and Lookup deserializes the value, so a hit allocates,
+	// and takes longer for a larger value. The loader and the caller of Set may also keep modifying
+	// the values that they gave to the cache. Values follow [the rules of serialization] even in a
+	// cache without a node.
 	//
 	// The option changes nothing for values of type string, []byte and [ByteView]. Processes with
 	// and without it can share a cache.

@@ -56,6 +56,10 @@ type Peer struct {
 // names them, and its Removes fail for that long. It may stay cut off even after you take them off
 // the list, if their URLs neither answer nor refuse connections.
 //
+// Moving a cluster [from SetPeers to gossip] takes three deploys. If the cluster uses neither
+// Secret nor TLS, expect Removes to fail during the deploy that switches to [Node.Run], because the
+// new processes reject requests from the old ones.
+//
 // SetPeers returns an error in the following cases, and the last valid list stays in use:
 //
 //   - The list is empty, as it may be after a failed lookup.
@@ -70,6 +74,7 @@ type Peer struct {
 // [up to date]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md
 // [a dead process on the list]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md#when-a-process-is-dead-or-unreachable
 // [cut off]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
+// [from SetPeers to gossip]: https://github.com/peercache/peercache/blob/main/docs/platforms.md#from-setpeers-to-gossip
 // [an unlisted process]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md#when-an-unlisted-process-still-has-traffic
 func (n *Node) SetPeers(peers ...Peer) error {
 	members := make([]membership.Member, 0, len(peers))

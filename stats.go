@@ -343,6 +343,10 @@ type NodeStats struct {
 	// PeersLeftBehind is the sum of the LeftBehind counts that leaving peers reported to this
 	// process. A leaving process reports its count to one peer, because its own statistics are
 	// about to disappear.
+	//
+	// To see how many entries a deploy lost, add up this counter over all running processes. The
+	// sum leaves out any process that was killed before it could report, or that could not reach
+	// the others.
 	PeersLeftBehind int64
 
 	Tripped     int64 `json:"-"` // Deprecated: Use BreakerTrips.

@@ -38,6 +38,9 @@ type cacheSpecOf[C any] struct {
 // of the nodes: the cache at index i belongs to c.Node(i). A node that is added later gets the
 // cache before it joins.
 //
+// Get a key from every node's cache to test both the node that loads the value and the nodes that
+// receive it over the network.
+//
 // A second call with the same name creates nothing and ignores load and opts. It returns the
 // current list, which includes the caches of the nodes that were added in the meantime. If the
 // second call has a different key or value type, the test fails.

@@ -14,10 +14,18 @@
 // Use [Each] to run your service's own setup on every node, [Cluster.Dial] to get a client of the
 // cluster, and [NewRegistryCluster] if your service finds its peers in a registry.
 //
+// Prefer real caches with a mock database. If you do need to mock a cache, declare an interface
+// with the methods that your code calls, usually Get and Remove.
+//
 // The package works best inside synctest.Test (a "bubble"), where time is simulated. There, the
 // seconds that gossip needs to detect a failure pass in milliseconds, and a test can measure time
 // exactly. Outside a bubble, a cluster runs in real time. Clusters share nothing, so tests may run
 // in parallel.
+//
+// Simulated time still takes CPU time, because the nodes keep exchanging messages while the test
+// sleeps. With a few nodes, a simulated hour takes up to about 3 seconds, so use short TTLs. Those
+// messages also keep synctest from detecting a deadlock. Give go test a short -timeout, or a
+// blocked test runs for ten minutes.
 //
 // In a bubble, everything that the nodes share with the test must be created inside that bubble,
 // especially the loader and its channels. For a complete test, see [the guide].
@@ -231,6 +239,9 @@ func (c *Cluster) Node(i int) *peercache.Node {
 
 // Add starts one more node, joins it to the cluster and returns its index. It does not wait until
 // the other nodes know the new one. To wait for that, call [Cluster.Converge].
+//
+// To simulate a rolling deploy, call Add and Converge, and then stop an old node with
+// c.Node(i).Leave(ctx).
 func (c *Cluster) Add() int {
 	c.tb.Helper()
 	i := c.startNode()

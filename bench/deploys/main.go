@@ -160,7 +160,9 @@
 // # The published results
 //
 // These commands, in the root of the repository, measure the results in docs/benchmarks.md. The flag -only selects
-// scenarios, tables, or rows of a table. The published tables of reads, writes and sizes have medians of three runs.
+// scenarios, tables, or rows of a table. The published tables of reads, writes and sizes have medians of three runs. A
+// command that is marked Xeon, here or in another program, ran on an Intel Xeon, and its published figures are normally
+// medians of three runs too.
 //
 //	# Reads during deploys and failures. DIR is an absolute path for the charts.
 //	go run -C bench ./deploys -only rolling,leave,kill,join,kill-replica -after 12s -svg DIR
@@ -196,10 +198,11 @@
 //     and its p99 went from 6.6 ms to 9.1.
 //   - writes: Without an event, none of 2,600 Removes took over 100 ms. In the rolling
 //     deploy, 27 (11–53) of 5,176 did, and after the kill, 55 (47–72) of 2,595. During the
-//     pause, 585 of 2,995 did, and when the machine vanished, 539 (519–621) of 2,596. Only
-//     Removes that started in the first second of silence failed. Later ones succeeded,
-//     because the cluster dropped the silent process before their 2 seconds were up. No Get
-//     failed.
+//     pause, 585 of 2,995 did, and when the machine vanished, 539 (519–621) of 2,596. As
+//     medians of three runs, 205 Removes failed during the pause, and 160 when the
+//     machine vanished. Only Removes that started in the first second of silence failed.
+//     Later ones succeeded, because the cluster dropped the silent process before their 2
+//     seconds were up. No Get failed.
 //   - memory: The highest peak in three runs was 224 MiB under constant eviction. The
 //     rolling deploy peaked at 227 MiB with or without a replica, and so did 24 running
 //     loads of 100 KiB. With 256 running loads of 100 KiB in each process, or 24 of 1 MiB,
@@ -214,12 +217,17 @@
 //   - leaves: No entry was lost, and no Get failed. A million values of 32 bytes took
 //     6.2 s, with 4.4 s of CPU time and 12 MiB of extra heap. With 100 bytes, they took
 //     6.6 s, 4.2 s and 15 MiB. The 16,400 values of 64 KiB in leave-1gib took 3.2 s, 1.7 s
-//     and 4 MiB, as medians of five runs. The p99 of Gets was 13–15 ms.
-//   - sizes: A join takes more CPU time in a larger cluster. With 16 processes, the
-//     new process spent 217 ms, and each other process 25 ms. With 100 processes, they
-//     spent 772 ms and 56 ms. Replacing three processes in step 5 caused no loads.
-//     Nearly all of those keys had a local copy. Memory use falls after the start: see
-//     "An idle process" in docs/footprint.md.
+//     and 4 MiB, as medians of five runs. The p99 of Gets was 13–15 ms. With a tenth of a
+//     core, we estimate that only about 100,000 entries of 1 kB would move within the
+//     default LeaveTimeout of 15 seconds.
+//   - sizes: Clusters of 16, 50 and 100 processes took 2, 23 and 70 seconds to start,
+//     which is slow because all processes shared two cores. Each process had 42, 110 and
+//     210 open files respectively, and used under 1% of a core while idle. A join takes
+//     more CPU time in a larger cluster. With 16 processes, the new process spent 217 ms,
+//     and each other process 25 ms. With 100 processes, they spent 772 ms and 56 ms.
+//     Replacing three processes in step 5 caused no loads. Nearly all of those keys had a
+//     local copy. Memory use falls after the start: see "An idle process" in
+//     docs/footprint.md.
 //   - joins: In a cluster of 16, replacing one process cost a member with an empty
 //     cache 24 ms of CPU time, compared with 0.3 s for the member with the full cache.
 //   - crawler: The rolling deploy caused at most one load of the 500 popular keys. A
@@ -329,7 +337,8 @@ import (
 //	PEERCACHE_TEST=soak go test ./internal/clustertest/cluster -v -run FullCachesWithReplicas
 //
 // It simulates five full processes with one replica, and kills the one whose entries are least protected by
-// replicas. The published loss of 1–3% holds even under constant eviction.
+// replicas. The published loss of 1–3% holds even under constant eviction. Expect higher losses if several caches
+// share a memory limit.
 //
 // The next test takes four real processes through cold starts, deploys, kills and outages of Consul or etcd. When
 // the registry only supplied seeds, no write failed. With Follow, writes failed after kill -9 until the registry

@@ -1,11 +1,12 @@
-// Footprint measures what peercache adds to a program, and prints the tables of docs/footprint.md. It runs on Linux.
+// Footprint measures what peercache adds to a program, and prints the figures of docs/footprint.md. It runs on Linux.
 //
 //	go run ./footprint                      # about six minutes
 //	go run ./footprint -settle 5m           # the memory after a node has dropped its old ring tables
 //	go run ./footprint -settle 2s -time 1s  # a smoke test
 //
 // It builds a minimal HTTP service without peercache, with one cache, with one cache on a node, and with the status page too. The
-// sources are in testdata, and the versions of the dependencies are those of the root module.
+// sources are in testdata, and the versions of the dependencies are those of the root module. A program that already
+// links protocol buffers or a TLS client grows less than this minimal service does.
 //
 // Then it starts the first three on loopback, the third as clusters with a secret. The processes rest for -settle,
 // because a node does extra work for a minute after a join. Early in that time, each gets the same 1,000 keys, so that it
@@ -13,6 +14,23 @@
 // and memory are those at the end. Private memory is the resident memory without mapped files, such as the program, which
 // the processes of a machine share. A run yields the mean of the processes of a cluster, and the table has the median and
 // the range of the runs.
+//
+// With -settle 5m, on the machine that docs/footprint.md names, an idle process used:
+//
+//	the service              goroutines  private memory, MiB  resident memory, MiB  CPU time, % of a core
+//	without peercache        2           1                    5 (5–6)               0.0
+//	with a cache, no node    2           4                    11 (9–12)             0.0
+//	in a cluster of 3        24          10                   22 (19–24)            0.6 (0.6–0.7)
+//	in a cluster of 10       45          11                   23 (21–25)            0.6 (0.6–0.7)
+//
+// # Compile time
+//
+// This program does not measure compile time. For that, we timed go build on packages with no cache, with a cache of
+// one struct type, and with caches of eleven types. The dependencies were already built.
+//
+// Suppose that package store has a struct with a cache in it, and package api uses that struct. Each of them takes
+// 0.6 s more CPU time to compile, even if api does not import peercache. Each further type of cached value adds 0.25 s
+// to store and 0.1 s to api. These are medians of three runs on an Intel Xeon with Go 1.26.8.
 package main
 
 import (

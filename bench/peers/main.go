@@ -75,7 +75,8 @@
 //	go-redis   48          99
 //	memcached  39          89
 //
-// With 256 callers, TLS lowered peercache's rate by 10%.
+// With 256 callers and 100-byte values, peercache answered 80% more Gets per second than Redis did
+// with rueidis, and used half as much CPU time for each Get. TLS lowered peercache's rate by 10%.
 //
 // The row of misses compares peercache with rueidisaside, which also loads each key only once.
 // The loads do nothing, so only the caches' own work counts. With a loader, a miss took about half

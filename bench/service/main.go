@@ -38,7 +38,8 @@
 // With -caches 10, peercache has a further row, in which each process has ten caches on one node. Each cache has every
 // tenth row of the origin, and a tenth of the memory.
 //
-// Redis and groupcache hold bytes, and get a codec for this struct (codec.go).
+// With plain Redis, the service loads a value after a miss, and then writes it to Redis. Redis and groupcache hold
+// bytes, and get a codec for this struct (codec.go).
 //
 // The processes of all stores start together. They read each row of cluster once; fits and unread begin in their steady
 // state. Then they answer requests at full speed (-warm), before the stores take turns. The warm-up is the same for any
@@ -108,7 +109,7 @@
 // In the first four commands, peercache added 1.31, 1.74, 2.14 and 1.92 times as much CPU time as redis-csc, and the
 // runs differed by under 15%. In the last command, it added 2.94 times as much. Counting the service's own work, the
 // first, second, fifth and sixth commands took 9–53% more with peercache than with redis-csc, and the second command
-// took 25% more.
+// took 25% more. For scale, the service spends 120–190 µs of CPU time on a request without any cache.
 //
 // Ratios are computed within each run, so they don't exactly match the ratios of the medians. Low request rates
 // favour redis-csc, because peercache's background work then weighs more.
@@ -210,10 +211,11 @@ import (
 //
 //	go test -run '^$' -bench TenCaches -benchtime 10x ./internal/clustertest/loads
 //
-// In the published outage, eight simulated processes receive 1,000 requests per second for one uncached key, and the
-// database fails each query after 10 ms. The key is cached within 0.2 s after the outage, with two exceptions. A load
-// that hangs must end first, at LoadTimeout or, in GetOrLoad, at its caller's deadline. And if the database has a rate
-// limit that counts refused calls, GetOrLoad without ShareErrors keeps exceeding it.
+// The published outage lasts five seconds. Eight simulated processes receive 1,000 requests per second for one uncached
+// key, and the database fails each query after 10 ms. Get makes few queries because concurrent callers share one query,
+// and also its error. The key is cached within 0.2 s after the outage, with two exceptions. A load that hangs must end
+// first, at LoadTimeout or, in GetOrLoad, at its caller's deadline. And if the database has a rate limit that counts
+// refused calls, GetOrLoad without ShareErrors keeps exceeding it.
 //
 //	PEERCACHE_TEST=full go test ./internal/clustertest/getorload -v -run OutageCosts -count 3
 //

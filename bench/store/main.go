@@ -34,7 +34,9 @@
 //
 // These results of the published runs supplement docs/benchmarks.md.
 //
-//   - hit: A hit in peercache allocates nothing, unless it has to copy a []byte.
+//   - hit: At about 0.2 µs, a hit in peercache is as fast as in the fastest
+//     in-process caches that expire entries. It allocates nothing, unless it has to
+//     copy a []byte.
 //   - loads: With a million keys and room for a tenth of them, peercache's Gets
 //     took about twice as long as otter's. With structs in a cache on a node, they
 //     took up to 2.6 times as long.
@@ -46,7 +48,8 @@
 //     a Go map, 217 in peercache, 237 in peercache on a node, 242 in otter and 336
 //     in groupcache. The garbage collector's CPU time to mark a million entries was
 //     437 ms for the map, 372 ms for peercache, and 453 ms on a node. freecache
-//     stores bytes in large blocks, so a million of its entries took 1 ms.
+//     stores bytes in large blocks, so a million of its entries took 1 ms. bigcache
+//     also gives the garbage collector almost no work.
 //   - structs: In a cache on a node, a hit of a 300-byte struct took 20% longer
 //     than in otter without expiry, and the entries took 6% more heap.
 //   - bound: Under constant writes, the resident memory of six other libraries
@@ -58,6 +61,11 @@
 // In the tables and in docs/benchmarks/speed.svg, -node marks a cache that is part of a cluster, -ttl one with
 // expiry, and -struct one that holds structs. Without expiry, ristretto and otter have faster hits because they
 // don't read the clock.
+//
+// To see how much slower hits are when reads are spread evenly over many keys,
+// compare "few" with "many" in the output of this command:
+//
+//	go test -run '^$' -bench 'Hit$' ./lru
 //
 // # GOMEMLIMIT for files and large values
 //

@@ -44,6 +44,9 @@ func Example_seeds() {
 
 // runWithSeeds is node.Run with seeds from Consul. gossip is the node's gossip address, as host:port.
 // If Consul is down at the start, it returns an error: a process without seeds would stay alone.
+//
+// A process that finds no other seeds, for example just after Consul has lost its data, runs alone
+// until a later process contacts both it and the others.
 func runWithSeeds(ctx context.Context, node *peercache.Node, client *api.Client, gossip string) error {
 	const service = "shop-cache-seeds"
 	id := service + "-" + gossip

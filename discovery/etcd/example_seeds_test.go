@@ -50,7 +50,8 @@ func Example_seeds() {
 // If etcd is down at the start, it returns an error: a process without seeds would stay alone.
 //
 // While etcd is overloaded or down, running processes keep their peers. Only a process that starts
-// at that time can fail or find no seeds.
+// at that time can fail or find no seeds. A process that finds no other seeds, for example just
+// after etcd has lost its data, runs alone until a later process contacts both it and the others.
 func runWithSeeds(ctx context.Context, node *peercache.Node, client *clientv3.Client, gossip string) error {
 	const prefix = "/shop/seeds/"
 	const ttl = 60 // seconds after which the entry of a killed process expires

@@ -124,6 +124,9 @@ func Example_threeDeploys() {
 //
 // There is no GetGroup, so keep the cache in a variable. A loader may return ErrNotFound by itself or wrapped. In place
 // of pool.Set, call either Node.Run or Node.SetPeers.
+//
+// ErrRemoteCall becomes *PeerError, and DeregisterGroup becomes Cache.Close. Group.Stats becomes Cache.Stats, and the
+// module telemetry/peercacheprom replaces promexporter.
 func Example_mailgun() {
 	ctx := context.Background()
 	users := peercache.New("users", func(ctx context.Context, id string) (User, time.Duration, error) {
@@ -148,6 +151,9 @@ func Example_mailgun() {
 // This example mounts Node.Handler instead of setting NodeOptions.Serve, and cancels Run's context in place of
 // Daemon.Shutdown. In place of SetPeers, call either Node.Run or Node.SetPeers. Options.CacheFactory and Options.HashFn
 // have no equivalent, because the eviction policy and the hash function are fixed.
+//
+// Group.ResetCacheSize becomes Cache.Resize. The modules telemetry/peercacheotel and telemetry/peercacheprom replace
+// Options.MetricProvider.
 func Example_groupcacheGo() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -177,6 +183,7 @@ func Example_groupcacheGo() {
 //
 //   - Codec, StringCodec, jsoncodec and protocodec are not needed, although you can set Options.Codec.
 //   - For reads that never load, call Get on a cache without a loader.
+//   - If you call GetWithOptions to inspect an entry, call Cache.Lookup instead.
 //   - The jitter of WithGetTTL is fixed at 5%, and WithPreviousPeerPeeking is always on.
 //   - WithPromoter and WithHotCacheRatio have no equivalent, because local copies follow fixed rules.
 //   - Peers always use HTTP, so there is no equivalent of gRPC between peers.
@@ -209,6 +216,7 @@ func Example_galaxycache() {
 // The features of Olric that the page does not list translate as follows:
 //
 //   - A pipeline of Gets becomes GetMany.
+//   - DMap.Destroy becomes Cache.Clear.
 //   - ReplicaCount becomes Options.Replicas, which counts only the extra copies.
 //   - The nearest equivalent of Scan is Cache.Keys, which lists only this process's keys.
 //   - EvictionPolicy has no equivalent.
@@ -236,7 +244,7 @@ func Example_olric() {
 // For the section "go-redis/cache" of README.md.
 //
 // To delete keys from another program, use Dial. DeleteFromLocalCache is not needed, because Remove drops the local
-// copies in every process.
+// copies in every process. Marshal and Unmarshal are not needed either, although you can set Options.Codec.
 func Example_redisCache() {
 	ctx := context.Background()
 	users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})

@@ -26,6 +26,28 @@
 //	cluster.go       adapts the node for the caches and the invalidation protocol
 //	report.go        adapts the node for the status page
 //	stats.go         collects the node's statistics
+//
+// # Lock order
+//
+// To avoid deadlocks, the mutexes of all packages have one order. A goroutine that holds a mutex
+// may lock only the mutexes that are listed after it, whether in the same item or in a later one.
+// Never hold a mutex while the user's code runs.
+//
+//  1. node: currentRing.building
+//  2. admission: Pool.mu
+//  3. handoff: Mover.mu
+//  4. invalidation: log.merging
+//  5. engine: setQueue.mu, Caches.mu, otherTypeStores.mu
+//  6. lease: Table.mu
+//  7. engine: callerReporter.mu, usage.mu
+//  8. store: RemovalBudget.mu, tombstones.bulkMu, memory.sweeping, shard.mu (in order of index),
+//     memory.mu, rewrittenKeys.mu, changeList.mu
+//  9. lru: Cache.gatherMu, Pool.gatherMu, Pool.mu, shard.mu
+//  10. transport: clientConn.mu
+//  11. membership: memberList.mu
+//  12. invalidation: outbox.mu, queue.mu, isolation.mu
+//  13. All others, such as log.mu, Fence.mu and peers.Table.mu. While you hold one of these, lock
+//     only a workgroup's mutex, to start a goroutine.
 package node
 
 import (

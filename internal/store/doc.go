@@ -73,6 +73,12 @@
 // in an LRU cache (package lru). A hit normally takes no lock, unless another goroutine is changing
 // the same part of the LRU. The user's code never runs under one of these mutexes.
 //
+// # Keys
+//
+// A key can point into a buffer that will be reused, so the store normally copies the keys that it
+// keeps. The exceptions are Apply, ApplyPast, Invalidate, Accept and ClaimConfirmation, whose
+// callers must make the copy.
+//
 // # Files
 //
 //	read.go           decides whether an entry may be served

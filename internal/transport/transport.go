@@ -31,6 +31,30 @@
 // On this path a query needs no goroutine, timer or context of its own. Each connection has a
 // single timer that enforces all its time limits (timeouts.go).
 //
+// # Callbacks must not block
+//
+// Each connection has one goroutine that reads requests, and one that reads answers. Both call the
+// engine directly. If such a callback blocks, nothing more is read from the connection, and a
+// healthy peer soon appears to be silent. There are three kinds of callbacks:
+//
+//   - The methods of [Session] run when a peer's request arrives. They must leave slow work to
+//     Reply.Go, or answer through Reply.Later.
+//   - The Answer and End methods of [AnswerHandler] run when an answer arrives, possibly on the
+//     goroutine of an unrelated caller. They must start a goroutine for slow work, and even sending
+//     the next request counts as slow.
+//   - store.Watcher.CallEnded and the listeners of a lease.Attempt run when a load or fetch ends.
+//     That can happen inside one of the other callbacks, so they too must start a goroutine for
+//     slow work.
+//
+// A callback may call the store, and may lock mutexes in the order that package node describes. It
+// must not wait for a load, a permit or a peer. Nor may it call the user's code, which includes
+// loaders, a Codec, Marshal methods, the Tracer, OnInvalidate, and even the methods of an error
+// that a loader returned.
+//
+// There are two exceptions. Writing an answer can block if the peer is not reading, which is
+// allowed because it holds up only that peer. A callback may also call the user's logger to report
+// a rare event.
+//
 // # Other files
 //
 //   - breaker.go has the circuit breakers, which keep queries away from failing peers.

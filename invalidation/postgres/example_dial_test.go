@@ -36,6 +36,8 @@ func (c remoteCache) Clear(ctx context.Context) error { return c.cluster.Clear(c
 // A Follower can run as a process of its own, outside the cluster. Then the service needs no code for
 // it, and no right to replicate. To replace this process without a Clear, start the new one before you
 // stop the old one.
+//
+// Copy the whole example, including the type remoteCache, and add an alert in case this process goes down.
 func Example_dial() {
 	if err := followFromOutside(); err != nil {
 		log.Fatal(err)

@@ -208,6 +208,10 @@ type prefixRemover interface {
 // uses LATIN1, and the service has the UTF-8 key "café". With the default, [Replication] misses
 // every change to that key, and [Notifications] clears the caches at each such change.
 //
+// To choose the encoding, add it to the Follower's URL:
+//
+//	postgres://peercache@db/shop?client_encoding=UTF8
+//
 // [the forms of common types]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#keys
 type Row func(column string) string
 
@@ -321,6 +325,10 @@ type Options struct {
 	// A process also counts as reaching no peers if its round trips to all of them take about 0.8
 	// seconds or more. During such a takeover, the server may log "canceling statement due to lock
 	// timeout", which is harmless.
+	//
+	// An advisory lock decides which Follower is active. Any role that can connect to the database
+	// could take that lock first, and so prevent all removals. [Stats].Connected is then false in
+	// every process.
 	//
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#when-a-handover-fails
 	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/clusters.md

@@ -22,7 +22,7 @@ import (
 // (TestNothingIsClearedWhileServerIsDown).
 //
 // Each Follower times its own wait, so a rollout that replaces Followers quickly delays the first
-// Clear.
+// Clear. Old values can then last over 20 seconds.
 
 // A slotWait is the state of a Follower that is connected, but has no replication stream yet. The
 // zero value means that the Follower is not waiting. Only Run's goroutine uses it.

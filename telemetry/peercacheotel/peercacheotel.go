@@ -4,6 +4,8 @@
 //	node, err := peercache.NewNode(url, &peercache.NodeOptions{
 //		Tracer: peercacheotel.NewTracer(otel.GetTracerProvider(), nil),
 //	})
+//
+// Installing this module might upgrade your OpenTelemetry SDK.
 package peercacheotel
 
 import (

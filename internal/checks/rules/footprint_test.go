@@ -15,6 +15,14 @@ import (
 )
 
 // Teams approve a dependency by the table in docs/footprint.md, and by its summaries there and in the README.
+//
+// The library uses memberlist for gossip, go-msgpack to encode gossip messages, x/sync for semaphores and
+// goroutine groups, and xxh3 to hash keys. It uses google.golang.org/protobuf for its messages and for
+// protobuf values, and github.com/golang/protobuf for values of the older protobuf API. The other modules
+// come with memberlist, and xxh3 needs x/sys too.
+//
+// The table is for linux/amd64, and some other systems link fewer modules. The packages status, blob,
+// cachetest and compat/groupcache add none.
 func TestPagesListLinkedModulesWithTheirLicences(t *testing.T) {
 	testtier.Slow(t)
 	const table = "docs/footprint.md"

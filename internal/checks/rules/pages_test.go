@@ -115,6 +115,7 @@ func anchors(page string) []string {
 	return all
 }
 
+// Unlike exported names, pages and headings may move, provided that the links to them are updated.
 func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	testtier.Slow(t)
 	links := regexp.MustCompile(`\]\(([^)\s]+)\)`)

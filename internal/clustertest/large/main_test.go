@@ -10,7 +10,9 @@
 //	PEERCACHE_TEST=full GOMEMLIMIT=9GiB go test ./internal/clustertest/large -run Large -v -timeout 0 -cpu 1 -nodes 100 -seeds 3
 //
 // A run of 50 nodes takes about a minute of CPU time and 4 GB of memory, and a run of 100 takes
-// over three minutes. With -nodes 200 -phase rollout, it takes about 20 minutes and 15 GB.
+// over three minutes. The published rolling deploy of 200 nodes takes about 20 minutes and 15 GB:
+//
+//	PEERCACHE_TEST=full GOMEMLIMIT=15GiB go test ./internal/clustertest/large -run Large -v -timeout 0 -cpu 1 -nodes 200 -phase rollout
 //
 // Fake time stands still while a node computes, so the figures show what the protocols cost, but
 // not the effects of a CPU shortage. A seed fixes the traffic and the times of the events. Gossip
@@ -20,8 +22,9 @@
 // starts 2 to 5 seconds after its pod. After Leave, its address refuses connections for half a
 // second, and is silent from then on.
 //
-// In the published runs, which had TLS, replacing a quarter of the processes at a time caused no
-// failed write, and at most 11 extra loads for 5,000 cached keys.
+// In the published runs, which had TLS, each process made 10 Gets per second, and the whole cluster
+// made 10 Removes per second. Replacing a quarter of the processes at a time caused no failed
+// write, and at most 11 extra loads for 5,000 cached keys.
 //
 // In the table, a phase lasts until 2 seconds after all nodes agree on the members. "Extra loads"
 // are loads of a value that was loaded before. "Requests" are writes to a process's outgoing

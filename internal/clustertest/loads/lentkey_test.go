@@ -63,6 +63,7 @@ func (l *lender) set(key string) any          { return l.Set(l.ctx, key, "v", 0)
 func (l *lender) remove(key string) any       { return l.Remove(l.ctx, key) }
 func (l *lender) removePrefix(key string) any { return l.RemovePrefix(l.ctx, key) }
 
+// If you add a cache method that keeps a key, add a case to this test.
 func TestNothingKeepsKeyOfCaller(t *testing.T) {
 	testtier.Slow(t)
 	var told []peercache.Invalidation
