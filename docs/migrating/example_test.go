@@ -85,7 +85,7 @@ func Example_threeDeploys() {
 			ctx = context.WithoutCancel(ctx)
 			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			err := db.Save(writeCtx, id, user) // remove even if this fails
+			err := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
 			return errors.Join(err, old.Delete(ctx, id), users.Remove(ctx, id))
 		}
 		return read, write
@@ -97,7 +97,7 @@ func Example_threeDeploys() {
 			ctx = context.WithoutCancel(ctx) // a canceled write could commit after the removals
 			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			err := db.Save(writeCtx, id, user) // remove even if this fails
+			err := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
 			return errors.Join(err, old.Delete(ctx, id), users.Remove(ctx, id))
 		}
 		return read, write

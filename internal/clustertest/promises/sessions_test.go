@@ -184,7 +184,8 @@ func forbiddingWrite(writes []sessionCall, hit sessionCall, firstFault time.Dura
 }
 
 // mayAwaitHandoff reports whether a process was leaving during a miss, and its handoff may have waited for room in small caches. With a
-// registry, the leaver is no member any more, so the new owner of a key cannot ask it. docs/migrating/get-set.md states that limit.
+// registry, a process that starts during the handoff has never listed the leaver, and cannot ask it for values. docs/handoff.md states
+// that limit. The other processes do ask the leaver, so this excuses more misses than the limit does.
 func (s *trial) mayAwaitHandoff(miss sessionCall) bool {
 	return s.discovery == clustertest.Registry && s.options.MaxBytes > 0 && slices.ContainsFunc(s.sessions.leaves, func(leave sessionCall) bool {
 		return leave.start.at <= miss.end.at && miss.start.at <= leave.end.at-s.discovery.DrainTime()
