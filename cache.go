@@ -89,13 +89,13 @@ import (
 // [New] or [NewBatch]. All its methods are safe for concurrent use.
 //
 // Do not modify a value that you got from the cache or gave to it. All callers in a process share
-// the same value, including its maps, slices and pointers, but other processes never see a
-// modification. If V is []byte, the value is always copied. To get copies of other types, set
-// [Options].CloneValues.
+// the same value, including its maps, slices and pointers. They would see the modification, while
+// other processes never would. If V is []byte, the value is always copied. To get copies of other
+// types, set [Options].CloneValues.
 //
-// You may append to a slice that Get returns, or to a slice field of a struct that it returns by
-// value, because these slices have no spare capacity. Clone any other slice before you append to
-// it, or all callers could write to the same array.
+// You may append to a slice that Get returns, because it has no spare capacity. The same goes for
+// the slice fields of a struct that Get returns by value. Clone any other slice before you append
+// to it, or all callers could write to the same array.
 //
 // The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. See the
 // manual for [which types a cache can hold] and [the limits on sizes].
@@ -386,8 +386,8 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // That lasts until all of them know of a join, leave or failure. It can last 2 seconds longer in a
 // process that is leaving, and 5 seconds longer in one that is short of CPU time.
 //
-// If the key's owner is catching up on Sets and Removes that it missed, an earlier removal of the
-// key can arrive late and erase v.
+// An earlier removal of the key can also erase v, if it arrives late while the key's owner is
+// catching up on Sets and Removes that it missed.
 //
 // A cache that only Set fills evicts no value to restore a replica (see Options.Replicas). An hour
 // after such a cache was too full for its replicas, half of them can still be missing.
@@ -439,22 +439,23 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // guarantees for the exact rule and its limits. If some processes do not acknowledge the removal in
 // time, Remove returns a [*PartialError].
 //
-// Every call costs a round trip to each process, so one call with many keys is cheaper than many
-// calls. However, if the loader computes one key from another, make two calls: remove the source
-// first, and then the computed key. If the cluster has many writes, read about [the cost of writes]
-// before you pass a short deadline.
+// Every call costs a round trip to each process and waits for the slowest, so one call with many
+// keys is cheaper than many calls. However, if the loader computes one key from another, make two
+// calls: remove the source first, and then the computed key.
 //
-// A call waits for the slowest process. A busy cluster also sends its removals in batches, which
-// can add up to 25 ms.
+// A busy cluster sends its removals in batches, which can delay a call by up to 25 ms. If the
+// cluster has many writes, read about [the cost of writes] before you pass a short deadline.
 //
 // A key that is removed very often is also loaded very often. If its readers can accept an old
 // value, give it a short TTL instead of calling Remove.
 //
 // ctx does not cancel the removal. Even if ctx has already ended, Remove drops the keys in this
 // process and sends the removal to the others, so a request that is canceled just after its commit
-// does not lose its Remove. To remove keys without waiting, pass a canceled context. In a cluster,
-// Remove then normally returns a [*PartialError], which you can ignore. Other processes might serve
-// the old values until the removal reaches them.
+// does not lose its Remove.
+//
+// To remove keys without waiting, pass a canceled context. In a cluster, Remove then normally
+// returns a [*PartialError], which you can ignore. Other processes might serve the old values until
+// the removal reaches them.
 //
 // Do not call Remove while holding a lock that [Options].OnInvalidate takes. Remove would hang,
 // even past the deadline of ctx.
@@ -540,10 +541,10 @@ func (c *Cache[V]) addKeyTypeError(err error, keys []string, prefix string) erro
 // After Resize(-1), the cache stores nothing, but each read still goes to the key's owner. To
 // [switch a cache off], also make your reads call the origin directly, and keep calling Remove.
 //
-// Until the cache is off in all processes, a process whose cache is off still loads keys for the
-// others. During a deploy that switches the cache off, ignore warnings that a stopping process
-// could not pass its entries on. After you switch the cache on again, expect the most queries to
-// the origin while the cache is still empty.
+// A process whose cache is off still loads keys for the others, until they have all switched theirs
+// off too. During a deploy that switches the cache off, ignore warnings that a stopping process
+// could not pass its entries on. When you switch the cache on again, it starts empty, so expect the
+// most queries to the origin at first.
 //
 // [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#switching-a-cache-off-and-on
 func (c *Cache[V]) Resize(maxBytes int64) {

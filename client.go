@@ -74,8 +74,8 @@ type Client struct{ core *client.Client }
 //   - Members without a Secret or TLS accept clients only if they set Insecure. That holds even on
 //     loopback, where a client looks like an outsider who comes through a reverse proxy.
 //
-// [Guard the credentials] of a client. If another team only needs to remove keys, give that team an
-// endpoint in your service that calls Remove.
+// [Guard the credentials] of a client, because they also let a program join the cluster. If another
+// team only needs to remove keys, give that team an endpoint in your service that calls Remove.
 //
 // Dial returns an error if a URL or an option is malformed, or if no member accepts the client. In
 // the second case, the error gives a reason for each URL, as does the error of a later call that

@@ -45,18 +45,6 @@ import (
 // If the cache serializes values, New warns about two kinds of exported fields that arrive as zero:
 // a sync.Map, and a field that is tagged json:"-" and contains a pointer, map or interface.
 //
-// # What cannot be serialized
-//
-// New panics if the cache would have to serialize a function, a channel, or a map whose keys are
-// plain pointers. It also panics for an interface with methods, unless a type in Options.Types
-// implements that interface. New cannot tell a file descriptor from an ordinary number, so leave
-// such a field out yourself, with the tag peercache:"-".
-//
-// Other problems depend on the value. A load or Set fails if a Marshal or Unmarshal method that the
-// cache needs fails, or if the value contains a cycle that its Marshal methods do not handle. If a
-// value cannot be serialized, the error names the field, unless the value is simply too large. Such
-// a load counts in [Stats].LoadErrors, and Options.ErrorTTL applies to it.
-//
 // # Marshal methods
 //
 // A type has Marshal methods if it has MarshalBinary, GobEncode, MarshalText or MarshalJSON,
@@ -64,6 +52,18 @@ import (
 // field by field, unless it has an unexported field, a lock, or a json:"-" field that contains a
 // pointer, map or interface. The cache also uses the methods if a value cannot be serialized in any
 // other way, for example because it contains a cycle.
+//
+// # What cannot be serialized
+//
+// New panics if the cache would have to serialize a function, a channel, or a map whose keys are
+// plain pointers. It also panics for an interface with methods, unless a type in Options.Types
+// implements that interface. New cannot tell a file descriptor from an ordinary number, so leave
+// such a field out yourself, with the tag peercache:"-".
+//
+// Other problems depend on the value. A load or Set fails if the cache needs a Marshal or Unmarshal
+// method and that method fails, or if the value contains a cycle that its Marshal methods do not
+// handle. The error names the field, unless the value is simply too large to serialize. Such a load
+// counts in [Stats].LoadErrors, and Options.ErrorTTL applies to it.
 //
 // # Unexported fields
 //
@@ -115,10 +115,10 @@ import (
 // peer's value", and loads the key itself. That is harmless during a deploy.
 //
 // An Unmarshal method may turn a name into a pointer to a package variable, such as a currency. The
-// cache restores that pointer even if all the struct's fields are exported. The method must then
-// set the pointer in every value that refers to the variable. If it does so only for some amounts
-// of money, for example, Get may return a changed value. A process whose release lacks the variable
-// treats it like an unknown constant.
+// cache restores that pointer even if all the struct's fields are exported. The method must set the
+// pointer in every value that refers to the variable. If it does so only for some amounts of money,
+// for example, Get may return a changed value. A process whose release lacks the variable logs the
+// same message as for an unknown constant, and loads the key itself.
 //
 // The cache can learn what such methods restore only by calling them. Each load and Set therefore
 // calls the methods of every type that is or contains an enum or a pointer. With JSON methods, that

@@ -145,16 +145,16 @@ func (e *PeerError) Unwrap() error { return e.Err }
 // answer. It gives up after ten minutes, or after 2 seconds if it has itself left the cluster. A peer
 // that comes back later asks the other processes for what it has missed.
 //
-// If a firewall or a changed address keeps the others from connecting to a running process, their
-// calls return this error until you repair the connection or stop that process.
+// A slow peer normally causes no error as long as it answers within about a second, although calls
+// take up to twice its response time. The exception is a call that has to open a connection, which
+// takes several round trips, and so can fail even if each answer takes well under 2 seconds. A
+// process has to reconnect when the slowness begins, and after a minute without such calls. The
+// slow process's own calls succeed once it has reconnected.
 //
-// As long as a slow peer answers within about a second, calls normally succeed, and take up to
-// twice its response time. They also survive a packet loss of up to 5%, as do Gets. With heavy
-// loss, such as 40%, most calls fail until the cluster drops the peer.
-//
-// A slow peer can cause this error even if its answers take well under 2 seconds, because opening a
-// connection takes several round trips. A process has to reconnect when the slowness begins, and
-// after a minute without such calls. The slow process's own calls succeed once it has reconnected.
+// Calls normally survive a packet loss of up to 5%, as do Gets. With heavy loss, such as 40%, most
+// calls fail until the cluster drops the peer. If a firewall or a changed address keeps its peers
+// from connecting to a running process, their calls return this error until you repair the
+// connection or stop that process.
 //
 // If the caller's context ends before the 2 seconds are over, the call stops waiting, and the error
 // also matches ctx.Err().

@@ -358,9 +358,9 @@ func ExampleNode_Run() {
 //
 // A plain Deployment is enough, with no registry, operator or RBAC permissions. The manifests satisfy the
 // "restricted" Pod Security level, and request no CPU. Their preStop hook lasts 15 seconds because a busy
-// Kubernetes cluster sometimes keeps sending requests to a stopping pod for over 5 seconds. Anyone who can
-// label a pod in the namespace can reach port 7947, but still needs the secret. The example service has its
-// own manifests, in examples/service/deploy/kubernetes.yaml.
+// Kubernetes cluster sometimes keeps sending requests to a stopping pod for over 5 seconds. Their
+// NetworkPolicy lets anyone who can label a pod in the namespace reach port 7947, but the node still requires
+// the secret. The example service has its own manifests, in examples/service/deploy/kubernetes.yaml.
 //
 // To collect metrics, use the Prometheus configuration in telemetry/peercacheprom/README.md. If the program
 // serves the status page on port 6060, forward that port, and then read the page:
@@ -368,8 +368,9 @@ func ExampleNode_Run() {
 //	kubectl port-forward deploy/users 6060 &
 //	peercache status http://localhost:6060/debug/peercache/
 //
-// If a network plugin blocks new pods at first, sleep before calling Run. The readiness probe's
-// initialDelaySeconds does not help, because it delays only the probe.
+// If a network plugin blocks new pods at first, they may start without the entries of the old ones. To avoid
+// that, sleep before calling Run. The readiness probe's initialDelaySeconds does not help, because it delays
+// only the probe.
 //
 // Keep the cache's ports outside a service mesh, or a new pod might start serving before it can reach the
 // others. Inside the mesh, Istio's sidecar also refuses the node's connections with status 403, unless the

@@ -29,9 +29,9 @@ import (
 // GetOrLoad is not a lock. A second function for a key can start while the first is still running:
 // when the first caller gives up, after a Remove, during a deploy, or when a process fails.
 //
-// Only a cache with a loader can load keys in batches (see [BatchLoader]) or serve stale values
-// (see [Options].StaleFor). A loader also makes misses cheaper: if another process owns the key, a
-// miss takes one network request with a loader, but two with GetOrLoad.
+// Unlike a loader, GetOrLoad cannot load keys in batches (see [BatchLoader]) or serve stale values
+// (see [Options].StaleFor). Its misses also cost more: if another process owns the key, a miss
+// takes two network requests instead of one.
 //
 // # The function
 //
@@ -39,13 +39,17 @@ import (
 // goroutine, at most once, and never after GetOrLoad returns.
 //
 // The context passed to load is derived from ctx, even with [Options].HideContext. It also ends
-// after Options.LoadTimeout and when the cache is closed. load must pass that context, rather than
-// the request's, to [Changed] and to a nested Get or GetOrLoad. The cache logs one warning the
-// first time that a function runs for LoadTimeout, and one when a function takes a transaction from
-// its context.
+// after Options.LoadTimeout and when the cache is closed. The cache logs one warning the first time
+// that a function runs for LoadTimeout, and one when a function takes a transaction from its
+// context.
+//
+// load must pass its own context, rather than the request's, to [Changed] and to a nested Get or
+// GetOrLoad. Nested loads can deadlock without it.
 //
 // If load wraps code that takes no context, the cache cannot cancel that code. Set LoadTimeout
-// above the code's longest running time, because a result that arrives later is never stored.
+// above the code's longest running time, because a result that arrives later is never stored. If
+// the code makes nested calls, avoid the deadlock by setting Options.MaxLoads to -1 and leaving
+// Options.Limiter nil.
 //
 // load counts against Options.MaxLoads and the [Limiter] in this process, whichever process owns
 // the key. If these limits refuse it, a caller in another process runs its function instead. If

@@ -20,10 +20,6 @@ import (
 // One string may list several seeds, separated by commas or white space, so you can pass the value
 // of an environment variable. An empty string is an error.
 //
-// A DNS name needs A or AAAA records. According to its documentation, Amazon ECS with a bridge
-// network offers only SRV records, so use the hosts' addresses there, each with the host port that
-// is published for gossip.
-//
 // Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16.
 // It may return before the process is [Node.Ready]. It can take longer for these reasons:
 //
@@ -34,6 +30,10 @@ import (
 //
 // If DNS is slow, the process still joins in the background, as long as each lookup takes at most
 // 30 seconds. If round trips between the processes take 150 ms or more, they may log false warnings.
+//
+// A DNS name among the seeds needs A or AAAA records. According to its documentation, Amazon ECS
+// with a bridge network offers only SRV records. There, use each host's address as a seed, with the
+// host port that is published for gossip.
 //
 // Processes may start in any order, because it is not an error if no seed answers. Join then logs
 // that and returns nil, and the node keeps trying in the background until Leave. Until this process
@@ -46,10 +46,8 @@ import (
 //   - Join, SetPeers or Leave was called before.
 //   - The node cannot listen at its gossip address or, with [NodeOptions].Serve, at its URL.
 //   - Gossip cannot be protected: the node has TLS but no Secret, or it has a Secret under
-//     GODEBUG=fips140=only.
-//
-// Under fips140=only, the strict mode of FIPS 140-3, gossip's encryption is forbidden, so use
-// [Node.SetPeers] instead. With fips140=on, everything works.
+//     GODEBUG=fips140=only. That strict mode of FIPS 140-3 forbids gossip's encryption, so use
+//     [Node.SetPeers] instead. With fips140=on, everything works.
 //
 // Join also fails if no seed accepts this process and one of the seeds disagrees with it about the
 // secret: the secrets differ, or only one side has a secret. After this error, the node has left
@@ -64,7 +62,7 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 // It combines [Node.Join] and [Node.Leave] in one call, for the main function of a service or for
 // an errgroup.
 //
-// The library handles no signals, so your program must handle SIGTERM, and end ctx when it arrives.
+// The library handles no signals, so your program must end ctx when it receives SIGTERM.
 //
 // The node answers peers until Run returns, so keep the database that your loaders use open until
 // then. If you mount [Node.Handler], see there for when to start and stop your server.

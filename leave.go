@@ -33,9 +33,6 @@ import "context"
 // A cache that has no loader asks the leaving process for the value instead, and waits briefly for
 // the answer.
 //
-// If a Kubernetes network plugin blocks new pods at first, those pods may start without the entries
-// of the old ones.
-//
 // After Leave, the node no longer answers peers, but the service can finish its last requests. Each
 // Get asks the process that owns the key, and nothing is kept in memory. Set, Remove, RemovePrefix
 // and Clear [still reach all members], including members that joined later. If this process was the

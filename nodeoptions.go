@@ -68,12 +68,8 @@ type NodeOptions struct {
 	// Do not log a NodeOptions, because that prints the secret.
 	Secret []byte
 
-	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret].
-	// If you follow those steps, no request fails. Default none.
-	//
-	// Most services need to rotate the secret only once a year. Large clusters should do so more
-	// often, because NIST SP 800-38D allows only 2³² gossip packets for each encryption key. A
-	// cluster of 200 processes sends that many in about a month.
+	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret]. The
+	// manual says how often to do that, and gives steps with which no request fails. Default none.
 	//
 	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
@@ -129,7 +125,7 @@ type NodeOptions struct {
 	// If the URL's address does not belong to this machine, for example behind NAT, set the host of
 	// Gossip to 0.0.0.0 or [::]. The server then listens at the URL's port on all addresses.
 	//
-	// If a container's port is published under a different number, put the host's port in the URL,
+	// If a container's port is published under a different number, put the published port in the URL,
 	// leave Serve unset, and mount Node.Handler on your own server.
 	//
 	// [timeouts and limits on connections]: https://github.com/peercache/peercache/blob/main/docs/security.md#limits-on-floods
@@ -139,12 +135,6 @@ type NodeOptions struct {
 	// [Options].MaxBytes. See the manual for [how much of a container's memory] to give it. NewNode
 	// rejects a negative number. Default 0: the node has no limit, and each cache has its own.
 	//
-	// When you size a process, expect its caches to fill up. Leave a margin, because the processes'
-	// shares of the keys differ by about 5%.
-	//
-	// The limit does not cover the buffers of connections, or the node's bookkeeping about the
-	// cluster. Without GOMEMLIMIT, a process can take more than 3 times MaxBytes during a deploy.
-	//
 	// Below the limit, any cache may use the free memory. At the limit, memory moves to the cache
 	// in which it saves the most loads. All loads count the same in that decision, however long
 	// they take. Leave Options.MaxBytes at 0, except to cap a cache whose loads are much cheaper
@@ -153,6 +143,11 @@ type NodeOptions struct {
 	// A busy cache does not crowd out a small one, such as a cache of settings. If a cache needs
 	// under 1% of the limit and is read every minute, it keeps its entries. It may lose them if it
 	// recently needed more than that, or if the small caches together hold over half of the limit.
+	//
+	// When you size a process, expect its caches to fill up. Leave a margin, because the processes'
+	// shares of the keys differ by about 5%. The limit does not cover the buffers of connections, or
+	// the node's bookkeeping about the cluster. Without GOMEMLIMIT, a process can take more than 3
+	// times MaxBytes during a deploy.
 	//
 	// [how much of a container's memory]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
 	MaxBytes int64
@@ -208,11 +203,10 @@ type NodeOptions struct {
 	// that does not, or that uses HTTP/2, has the same effect as
 	// [a proxy that refuses the upgrade].
 	//
-	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise it
-	// can keep reusing a connection on which a restarting proxy answers in place of the peer, for
-	// example with status 404, and writes then fail permanently. DisableKeepAlives does not close
-	// upgraded connections. Without a custom Transport, nodes normally recover from a proxy's
-	// restart within seconds.
+	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise it can
+	// keep reusing a connection on which a restarting proxy answers in place of the peer, for example
+	// with status 404. Writes then fail permanently, whereas nodes without a custom Transport normally
+	// recover within seconds. DisableKeepAlives does not close upgraded connections.
 	//
 	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 	Transport http.RoundTripper

@@ -44,8 +44,9 @@ type Options struct {
 	// VerifyEvery is set.
 	Node *Node
 
-	// Client lets [a job] or command that shares code with the service remove keys from the
-	// service's cache. Set it in place of Node; New panics if both are set. Default nil.
+	// Client lets [a job] or command that shares code with the service remove keys from the service's
+	// cache, as examples/postgres/shop/job.go does. Set it in place of Node; New panics if both are
+	// set. Default nil.
 	//
 	// With a Client, the cache's Remove, RemovePrefix and Clear reach the service's cache of the
 	// same name, and return the errors of [Client.Remove]. If the context ends during a removal,
@@ -53,9 +54,8 @@ type Options struct {
 	// the removal is still sent and awaited, which takes some seconds if the cluster is
 	// unreachable.
 	//
-	// A job that calls Remove in a loop should stop at the first error other than a
-	// [*PartialError], because every call blocks for some seconds while the cluster is unreachable.
-	// For a job that shares the service's code, see examples/postgres/shop/job.go.
+	// A job that calls Remove in a loop should stop at the first error other than a [*PartialError].
+	// Otherwise an unreachable cluster costs it some seconds for every call.
 	//
 	// The removals of other processes do not reach this cache, so it stores nothing, regardless of
 	// MaxBytes and Resize. Each Get, GetMany and GetOrLoad runs its own load, within the limits on
@@ -72,9 +72,7 @@ type Options struct {
 	// node's limit if [NodeOptions].MaxBytes is set. The process needs more memory than this limit.
 	// See the manual for [what an entry counts] and [how much memory the process needs].
 	//
-	// Cached errors and "not found" answers are entries too, and count against the limit. If the
-	// cache has no room for both the serialized form and the Go value of a very large entry, every
-	// Get has to deserialize it.
+	// Cached errors and "not found" answers are entries too, and count against the limit.
 	//
 	// If MaxBytes is negative, the cache stores nothing. That alone does not [switch a cache off],
 	// because each read still goes to the key's owner and shares the owner's loads.
@@ -96,6 +94,9 @@ type Options struct {
 	//
 	// A running Set holds its value outside this limit, and so does a Get that waits for a reload
 	// (see StaleWait). Nothing limits the total size of those values.
+	//
+	// An entry can hold its value both serialized and as a Go value. If a very large entry has no room
+	// for both forms, every Get has to deserialize the value.
 	//
 	// However high MaxBytes is, a value is not cached if it exceeds 16 MiB when serialized. A cache
 	// with neither a node nor CloneValues does not serialize values, and applies that limit to the
@@ -236,10 +237,10 @@ type Options struct {
 	// only if you need a hard limit on that time. Default 0: a copy normally lives as long as the
 	// owner's entry. A negative CopyTTL turns copies off.
 	//
-	// A copy can be evicted earlier if the cache is short of memory. If CopyTTL is 0, existing
-	// copies also expire within 10 seconds when any process joins, leaves or fails. The same
-	// happens if a peer does not answer, so that this process cannot confirm that it has received
-	// every Remove.
+	// A copy can be evicted earlier if the cache is short of memory. If CopyTTL is 0, existing copies
+	// also expire within 10 seconds when any process joins, leaves or fails. The same happens if a
+	// peer does not answer, because this process then cannot confirm that it has received every
+	// Remove.
 	//
 	// CopyTTL also limits how long a process keeps a value that it had to load itself because no
 	// owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is negative.
@@ -374,23 +375,22 @@ type Options struct {
 
 	// Replicas is the number of processes that store each entry in addition to its owner. Set it to
 	// 1 if the origin cannot handle the reloads after a crash, or if one slow process must not
-	// delay Gets of cached keys. Default 0. New panics unless it is 0, 1 or 2. A change takes full
-	// effect once you have deployed it to every process.
-	//
-	// Replicas that do not fit into memory lower the hit ratio. Choose MaxBytes so that the entries
-	// in use, counted 1 + Replicas times, take at most two thirds of the cluster's memory.
-	//
-	// Once a cache is full, it keeps replicas only for entries that other processes keep
-	// requesting. If those entries and their replicas fit into two thirds of the memory, a crash
-	// loses only a few percent of the crashed process's share of them. If several caches compete
-	// for NodeOptions.MaxBytes, however, a crash sometimes loses nearly half of that share.
-	//
-	// If a cache with replicas is over three-quarters full, wait two seconds after a new process
-	// joins before you stop an old one. Otherwise the deploy can lose a few percent of the entries.
+	// delay Gets of cached keys. Default 0. New panics unless it is 0, 1 or 2.
 	//
 	// A replica receives its entries in the background, and keeps them for their full TTL, within
 	// its own MaxBytes. It answers if the owner has failed or [is slow]. See also
 	// [NodeOptions].Zone, and the measurements of [the loads after a crash].
+	//
+	// Replicas that do not fit into memory lower the hit ratio. Choose MaxBytes so that the entries
+	// in use, counted 1 + Replicas times, take at most two thirds of the cluster's memory.
+	//
+	// Once a cache is full, it keeps replicas only for popular entries, which other processes keep
+	// requesting. If those entries and their replicas fit into two thirds of the memory, a crash loses
+	// only a few percent of the popular entries that the crashed process owned. If several caches
+	// compete for NodeOptions.MaxBytes, however, it sometimes loses nearly half.
+	//
+	// If a cache with replicas is over three-quarters full, wait two seconds after a new process
+	// joins before you stop an old one. Otherwise the deploy can lose a few percent of the entries.
 	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
@@ -479,11 +479,10 @@ type Options struct {
 	// Even with CloneValues, never save a cached row back to the database: it may be out of date,
 	// and no TTL repairs the old values once they are written there.
 	//
-	// With the option, the cache stores only the serialized form of each value, whether or not it
-	// has a node. Each Get, GetMany, Peek and Lookup deserializes the value, so a hit allocates,
-	// and takes longer for a larger value. The loader and the caller of Set may also keep modifying
-	// the values that they gave to the cache. Values follow [the rules of serialization] even in a
-	// cache without a node.
+	// With the option, the cache stores only the serialized form of each value, so values follow
+	// [the rules of serialization] even in a cache without a node. Each Get, GetMany, Peek and Lookup
+	// deserializes the value, so a hit allocates, and takes longer for a larger value. The loader and
+	// the caller of Set may keep modifying the values that they gave to the cache.
 	//
 	// The option changes nothing for values of type string, []byte and [ByteView]. Processes with
 	// and without it can share a cache.

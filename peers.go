@@ -56,10 +56,6 @@ type Peer struct {
 // names them, and its Removes fail for that long. It may stay cut off even after you take them off
 // the list, if their URLs neither answer nor refuse connections.
 //
-// Moving a cluster [from SetPeers to gossip] takes three deploys. If the cluster uses neither
-// Secret nor TLS, expect Removes to fail during the deploy that switches to [Node.Run], because the
-// new processes reject requests from the old ones.
-//
 // SetPeers returns an error in the following cases, and the last valid list stays in use:
 //
 //   - The list is empty, as it may be after a failed lookup.
@@ -70,6 +66,10 @@ type Peer struct {
 //   - The node has none of Secret, TLS and Insecure. This is an error even on loopback, because
 //     without gossip the node has no other way to tell its peers from unauthenticated clients.
 //   - Join or Leave was called before.
+//
+// Moving a cluster [from SetPeers to gossip] takes three deploys. If the cluster uses neither
+// Secret nor TLS, expect Removes to fail during the deploy that switches to [Node.Run], because the
+// new processes reject requests from the old ones.
 //
 // [up to date]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md
 // [a dead process on the list]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md#when-a-process-is-dead-or-unreachable

@@ -26,12 +26,12 @@ import (
 //     than Hits / Gets, because a peer often answers a miss from its memory.
 //   - LoadTime / LoadCalls is the mean duration of a loader call.
 //
+// If a cache has many entries but the cluster's hit ratio is low, most of its keys are probably
+// requested only once, and caching them does not help.
+//
 // StaleHits / Gets is not the share of Gets that returned an expired value, which can be many times
 // higher. A Get counts as a miss if it gets an expired value from a peer, or after waiting for a
 // reload (see [Options].StaleWait).
-//
-// If a cache has many entries but few hits, most of its keys are requested only once, and caching
-// them does not help.
 type Stats struct {
 	// Gets counts the keys requested by Get, GetMany and GetOrLoad. A key that is repeated in one
 	// GetMany counts again only if it is a hit.
@@ -116,14 +116,14 @@ type Stats struct {
 	// Verified counts the entries that Options.VerifyEvery compared with the origin.
 	Verified int64
 
-	// Mismatches counts the Verified entries that differed, as defined at Options.VerifyEvery. An
-	// entry counts only if it stays out of date for 5 seconds plus Options.OriginLag.
+	// Mismatches counts the Verified entries that kept differing from the origin for 5 seconds plus
+	// Options.OriginLag. See Options.VerifyEvery for the times when none are counted.
 	Mismatches int64
 
-	// Unstable counts the entries that could not be compared, because two loads of the key
-	// differed, or because only the order of a slice differed. That is normal for values like
-	// access tokens, which are new in every load. To make other values comparable, sort their
-	// slices and leave out the current time.
+	// Unstable counts the entries that could not be compared, because two loads of the key differed,
+	// or because only the order of a slice differed. That is normal for values like access tokens,
+	// which are new in every load. To make other values comparable, sort their slices and leave out
+	// the current time.
 	Unstable int64
 
 	// Evictions counts the entries evicted to make room for others.

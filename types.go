@@ -63,10 +63,10 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 //
 // To find data that the functions lose, the cache compares a sample of values with their
 // deserialized copies, as it does for Marshal methods. For each type, it logs only the first field
-// that differs. The message has the field's path, which may include up to 24 characters of a map
-// key, but never the field's content. In a struct that has a lock, the comparison skips unexported
-// fields, and fields that contain a pointer, map or interface, because another goroutine may be
-// changing them. Such fields can be lost without a message.
+// that the functions change. The message has the field's path, which may include up to 24
+// characters of a map key, but never the field's content. In a struct that has a lock, the
+// comparison skips unexported fields, and fields that contain a pointer, map or interface, because
+// another goroutine may be changing them. Such fields can be lost without a message.
 //
 // The cache cannot detect that a deploy changes the format that the functions use. Change
 // [Options].Version in such a deploy.
