@@ -100,11 +100,12 @@ type Options struct {
 	MaxLoads int
 
 	// LoadTimeout is how long the source may take for a chunk or a Stat, retries included. Default
-	// 30 seconds, also if negative.
+	// 30 seconds, also if negative. If a chunk takes longer, the download is interrupted, so for a
+	// slow origin, raise LoadTimeout or lower ChunkSize.
 	//
 	// A call that delivers nothing for a quarter of this time is canceled and repeated. That
-	// happens at most twice, and the time lost does not count against LoadTimeout. Raise
-	// LoadTimeout if your origin often takes a quarter of it to send the first byte.
+	// happens at most twice, and the time lost does not count against LoadTimeout. Make
+	// LoadTimeout over four times as long as your origin normally takes to send the first byte.
 	LoadTimeout time.Duration
 
 	// Local declares that a Source of your own may have different files in each process, as during

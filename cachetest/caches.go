@@ -38,8 +38,8 @@ type cacheSpecOf[C any] struct {
 // of the nodes: the cache at index i belongs to c.Node(i). A node that is added later gets the
 // cache before it joins.
 //
-// Get a key from every node's cache to test both the node that loads the value and the nodes that
-// receive it over the network.
+// To test both the node that loads a value and the nodes that receive it over the network, get the
+// same key from every cache in the list.
 //
 // A second call with the same name creates nothing and ignores load and opts. It returns the
 // current list, which includes the caches of the nodes that were added in the meantime. If the

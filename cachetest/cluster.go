@@ -14,21 +14,21 @@
 // Use [Each] to run your service's own setup on every node, [Cluster.Dial] to get a client of the
 // cluster, and [NewRegistryCluster] if your service finds its peers in a registry.
 //
-// Prefer real caches with a mock database. If you do need to mock a cache, declare an interface
-// with the methods that your code calls, usually Get and Remove.
-//
 // The package works best inside synctest.Test (a "bubble"), where time is simulated. There, the
 // seconds that gossip needs to detect a failure pass in milliseconds, and a test can measure time
 // exactly. Outside a bubble, a cluster runs in real time. Clusters share nothing, so tests may run
 // in parallel.
 //
-// Simulated time still takes CPU time, because the nodes keep exchanging messages while the test
-// sleeps. With a few nodes, a simulated hour takes up to about 3 seconds, so use short TTLs. Those
-// messages also keep synctest from detecting a deadlock. Give go test a short -timeout, or a
-// blocked test runs for ten minutes.
-//
 // In a bubble, everything that the nodes share with the test must be created inside that bubble,
 // especially the loader and its channels. For a complete test, see [the guide].
+//
+// Simulated time is not free, because the nodes keep exchanging messages while the test sleeps.
+// With a few nodes, a simulated hour takes up to about 3 seconds of CPU time, so use short TTLs.
+// The messages also keep synctest from detecting a deadlock. Give go test a short -timeout, or a
+// blocked test runs for ten minutes.
+//
+// Prefer testing with real caches and a mock database. If you do need to mock a cache, declare an
+// interface with the methods that your code calls, usually Get and Remove.
 //
 // [the guide]: https://github.com/peercache/peercache/blob/main/docs/testing.md
 package cachetest
@@ -137,9 +137,9 @@ type member struct {
 // cleanup. With -v, the output of every test and benchmark contains the nodes' log at level Info
 // and above. A healthy test logs no warnings.
 //
-// In a test cluster, a cache checks every value that it serializes, rather than a sample, for data
-// that the value's Marshal methods lose. A loss does not fail the test, so run the test with -v and
-// look for the warning.
+// A cache logs a warning if a value's Marshal methods lose data. It normally checks only a sample
+// of the values that it serializes, but in a test cluster it checks all of them. The warning does
+// not fail the test, so run with -v to see it.
 //
 // The nodes' addresses are in 127.0.0.0/16, so they need neither Secret nor Insecure. Nothing
 // outside the cluster can reach them.

@@ -11,7 +11,7 @@
 //
 // The page uses html/template, which makes the linker keep unused methods throughout your program.
 // It therefore adds about 4 MB to a minimal service, but 10 MB to a service that also uses the S3
-// SDK and pgx. If your program already uses templates, it has already paid that cost.
+// SDK and pgx. A program that uses templates itself has already paid that cost.
 //
 // # The verdict
 //
@@ -31,9 +31,9 @@
 //     far slower than the calls in the other processes. Just after a slow origin has recovered, the
 //     page may name a process that has loaded little since. The cluster still counts as healthy,
 //     because that process may just have a few expensive keys.
-//   - A member is a process that has joined the cluster. If it stops responding, the others
-//     normally drop it and take over its keys. The page says that a former member still serves if
-//     the cluster dropped it over 3 seconds ago, and it still reaches its peers.
+//   - The page says that a former member still serves if the cluster dropped it over 3 seconds ago,
+//     and it still reaches its peers. (A member is a process that has joined the cluster. If it
+//     stops responding, the others normally drop it and take over its keys.)
 //   - The page says that Removes or Sets have just failed if a process's count of PartialErrors
 //     grew within the last 5 seconds. Processes that run v0.11.0 or earlier do not report that.
 //   - A warning in the logs counts as a problem for 90 seconds. The warning "loads keep failing in
@@ -194,7 +194,7 @@ const maxForm = 1 << 20
 // own forms for cross-origin requests, and answers them with status 403. In nginx, use
 // "proxy_set_header Host $http_host".
 //
-// In the panel "Hits", the column "Without the origin" shows the hit ratio.
+// The panel "Hits" shows the hit ratio in the column "Without the origin".
 //
 // The panel "Removals" lists the open caches of this process that have no node, because their
 // removals reach no other process. It skips a cache if n has another one of the same name. Caches

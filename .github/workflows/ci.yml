@@ -1,9 +1,9 @@
 # Runs the checks of every change on Linux, and the tests with real processes on macOS and Windows,
 # each with the two releases of Go that are supported. nightly.yml runs the longer checks.
 #
-# So far, the root module has only been compiled and vetted for macOS and Windows: its tests have
-# not run there yet. This workflow does not cover linux/arm64 or the BSDs. The few 32-bit tests run
-# only in nightly.yml.
+# The tests on macOS and Windows have yet to run: so far, the root module has only been compiled and
+# vetted for those systems. This workflow does not cover linux/arm64 or the BSDs. The few 32-bit
+# tests run only in nightly.yml.
 name: CI
 
 on:

@@ -160,9 +160,8 @@
 // # The published results
 //
 // These commands, in the root of the repository, measure the results in docs/benchmarks.md. The flag -only selects
-// scenarios, tables, or rows of a table. The published tables of reads, writes and sizes have medians of three runs. A
-// command that is marked Xeon, here or in another program, ran on an Intel Xeon, and its published figures are normally
-// medians of three runs too.
+// scenarios, tables, or rows of a table. The published tables of reads, writes and sizes have medians of three runs. So do
+// the results of the commands marked Xeon, unless noted. Those commands ran on an Intel Xeon.
 //
 //	# Reads during deploys and failures. DIR is an absolute path for the charts.
 //	go run -C bench ./deploys -only rolling,leave,kill,join,kill-replica -after 12s -svg DIR
@@ -198,17 +197,16 @@
 //     and its p99 went from 6.6 ms to 9.1.
 //   - writes: Without an event, none of 2,600 Removes took over 100 ms. In the rolling
 //     deploy, 27 (11–53) of 5,176 did, and after the kill, 55 (47–72) of 2,595. During the
-//     pause, 585 of 2,995 did, and when the machine vanished, 539 (519–621) of 2,596. As
-//     medians of three runs, 205 Removes failed during the pause, and 160 when the
-//     machine vanished. Only Removes that started in the first second of silence failed.
-//     Later ones succeeded, because the cluster dropped the silent process before their 2
-//     seconds were up. No Get failed.
-//   - memory: The highest peak in three runs was 224 MiB under constant eviction. The
-//     rolling deploy peaked at 227 MiB with or without a replica, and so did 24 running
-//     loads of 100 KiB. With 256 running loads of 100 KiB in each process, or 24 of 1 MiB,
-//     the peak was 248 MiB. In the export by one GetMany, the other processes peaked at 341
-//     MiB with loads of 5 ms, but at 236 MiB with loads of 50 ms. When the export requested
-//     50 keys per call, memory peaked at 232 MiB.
+//     pause, 585 of 2,995 did, and when the machine vanished, 539 (519–621) of 2,596. The
+//     pause made 205 Removes fail, and the vanished machine 160. All of those started in
+//     the first second of silence. Later ones succeeded, because the cluster dropped the
+//     silent process before their 2 seconds were up. No Get failed.
+//   - memory: Over three runs, memory peaked at 224 MiB under constant eviction, and at
+//     227 MiB in the rolling deploy, with or without a replica. It peaked at 227 MiB with
+//     24 running loads of 100 KiB in each process, and at 248 MiB with 256 such loads or
+//     with 24 loads of 1 MiB. In the export by one GetMany, the other processes peaked at
+//     341 MiB with loads of 5 ms, but at 236 MiB with loads of 50 ms. When the export
+//     requested 50 keys per call, memory peaked at 232 MiB.
 //   - losses: No entries were lost in a rolling deploy with 1,000,000 small entries, or in
 //     immediate restarts and blue/green deploys with 100,000 entries. Even with caches that
 //     were 94% full, a deploy lost none if each new process started before an old one
@@ -221,13 +219,12 @@
 //     core, we estimate that only about 100,000 entries of 1 kB would move within the
 //     default LeaveTimeout of 15 seconds.
 //   - sizes: Clusters of 16, 50 and 100 processes took 2, 23 and 70 seconds to start,
-//     which is slow because all processes shared two cores. Each process had 42, 110 and
-//     210 open files respectively, and used under 1% of a core while idle. A join takes
-//     more CPU time in a larger cluster. With 16 processes, the new process spent 217 ms,
-//     and each other process 25 ms. With 100 processes, they spent 772 ms and 56 ms.
-//     Replacing three processes in step 5 caused no loads. Nearly all of those keys had a
-//     local copy. Memory use falls after the start: see "An idle process" in
-//     docs/footprint.md.
+//     because all processes shared two cores. Each process had 42, 110 and 210 open files
+//     respectively, and used under 1% of a core while idle. A join takes more CPU time in
+//     a larger cluster. With 16 processes, the new process spent 217 ms, and each other
+//     process 25 ms. With 100 processes, they spent 772 ms and 56 ms. Replacing three
+//     processes in step 5 caused no loads. Nearly all of those keys had a local copy.
+//     Memory use falls after the start: see "An idle process" in docs/footprint.md.
 //   - joins: In a cluster of 16, replacing one process cost a member with an empty
 //     cache 24 ms of CPU time, compared with 0.3 s for the member with the full cache.
 //   - crawler: The rolling deploy caused at most one load of the 500 popular keys. A
@@ -247,7 +244,7 @@
 //	pause             2,031               325
 //	vanished machine  2,058               324
 //
-// The page shows medians. These are the ranges of the three runs, for the figures that varied most:
+// The published figures are medians. These are the ranges of the three runs, for the figures that varied most:
 //
 //	reads                p99 before, ms  p99 during, ms  extra loads
 //	rolling, peercache                   14–24

@@ -63,6 +63,9 @@
 //	# Fetches through a proxy
 //	make bench-peers FLAGS='-rows 100Bx256,1MiBx4 -stores peercache,peercache-http -starts 1 -rounds 10 -time 80ms'   # Xeon
 //
+// The commands marked Xeon ran on an Intel Xeon, and their figures are medians of
+// three runs unless noted.
+//
 // # Further results
 //
 // These results of the published runs supplement docs/benchmarks.md.

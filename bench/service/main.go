@@ -132,8 +132,6 @@
 // lookup is not counted. It added 177 µs per request and 80 MiB, made 1.0 loads per 100 Gets, answered 59% of the
 // Gets in-process, and had no stale reads.
 //
-// In the sixth command, peercache added 75 µs per request, redis-csc 38 µs, and redis 136 µs.
-//
 // The fifth command, which has 2% writes, also gave these results:
 //
 //	store      loads per 100 Gets  answered in-process  stale reads per million  added memory
@@ -144,6 +142,8 @@
 //
 // In the fourth and fifth commands, peercache's memory can include up to 15 MiB per process that is left over from
 // starting the cluster: see "Memory outside MaxBytes" in docs/memory.md.
+//
+// In the sixth command, peercache added 75 µs per request, redis-csc 38 µs, and redis 136 µs.
 //
 // # Other published results
 //
@@ -167,7 +167,7 @@
 //
 //	make bench-service FLAGS='-workloads cluster -processes 4 -stores peercache -memlimit 1.5,1.8,2.5 -callers 16 -rate 8000 -garbage 0 -time 30s -lead 5s -rounds 3'
 //
-// With a limit of 1.8 times MaxBytes, the published extra CPU time is 50%, but it was as little as 0% in one run.
+// With a limit of 1.8 times MaxBytes, requests took 50% more CPU time, although one run showed no increase.
 //
 // This one compares ten caches with one. It needs an idle machine, and prints the CPU time of one cache divided by that
 // of ten. The figures for caches that share a limit come from a test, as the comment below the imports explains.
@@ -211,11 +211,13 @@ import (
 //
 //	go test -run '^$' -bench TenCaches -benchtime 10x ./internal/clustertest/loads
 //
-// The published outage lasts five seconds. Eight simulated processes receive 1,000 requests per second for one uncached
-// key, and the database fails each query after 10 ms. Get makes few queries because concurrent callers share one query,
-// and also its error. The key is cached within 0.2 s after the outage, with two exceptions. A load that hangs must end
-// first, at LoadTimeout or, in GetOrLoad, at its caller's deadline. And if the database has a rate limit that counts
-// refused calls, GetOrLoad without ShareErrors keeps exceeding it.
+// In the published outage, eight simulated processes receive 1,000 requests per second for one uncached key. For five
+// seconds, the database fails each query after 10 ms. Get makes few queries, because concurrent callers share one query
+// and its error.
+//
+// The key is cached within 0.2 s after the outage, with two exceptions. A load that hangs must end first, at
+// LoadTimeout or, in GetOrLoad, at its caller's deadline. And if the database has a rate limit that counts refused
+// calls, GetOrLoad without ShareErrors keeps exceeding it.
 //
 //	PEERCACHE_TEST=full go test ./internal/clustertest/getorload -v -run OutageCosts -count 3
 //

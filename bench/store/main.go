@@ -30,6 +30,9 @@
 //	go run -C bench ./store -only pages -procs 2 -starts 1 -rounds 15 -time 25ms   # Xeon
 //	go run -C bench ./store -only large -starts 1 -rounds 12 -time 100ms           # Xeon
 //
+// The commands marked Xeon ran on an Intel Xeon, and their figures are medians of
+// three runs unless noted.
+//
 // # Further results
 //
 // These results of the published runs supplement docs/benchmarks.md.

@@ -43,9 +43,9 @@ type Client interface {
 // handlers answer 502. The same happens if the client cannot get its credentials, as when STS
 // refuses its role.
 //
-// Size the client's pool of idle connections as for [blob.HTTP]. Over HTTP/2, retries can keep
-// using a dead connection for many minutes. To detect that sooner, configure the pings of the
-// client's transport, as described there too.
+// Configure the client's transport as described at [blob.HTTP]: size its pool of idle connections,
+// and turn on HTTP/2 pings. Without pings, retries over HTTP/2 can keep using a dead connection for
+// many minutes.
 //
 // The source is a [blob.SmallFileSource].
 //

@@ -77,8 +77,8 @@ type Options struct {
 // DialKeepAliveTimeout. The client drops a dead connection after the sum of the two. Prefer a
 // client certificate to a password. Checking a password costs etcd tens of milliseconds of CPU
 // time, and after etcd restarts, all processes log in at once and by default retry every second.
-// That can overload etcd until their leases expire. A few dozen processes for each of etcd's cores
-// are enough to overload it, and a larger cluster can keep it overloaded for minutes.
+// That can overload etcd until their leases expire. A few dozen processes per etcd core are enough
+// to cause this, and a larger cluster can keep etcd overloaded for minutes.
 //
 // Failures of etcd have these effects:
 //

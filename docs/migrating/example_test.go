@@ -122,8 +122,8 @@ func Example_threeDeploys() {
 
 // For the section "mailgun/groupcache" of README.md.
 //
-// There is no GetGroup, so keep the cache in a variable. A loader may return ErrNotFound by itself or wrapped. In place
-// of pool.Set, call either Node.Run or Node.SetPeers.
+// There is no GetGroup, so keep the cache in a variable. A loader may return ErrNotFound itself, or an error that wraps
+// it. To keep listing the peers yourself, replace pool.Set with Node.SetPeers instead of Node.Run.
 //
 // ErrRemoteCall becomes *PeerError, and DeregisterGroup becomes Cache.Close. Group.Stats becomes Cache.Stats, and the
 // module telemetry/peercacheprom replaces promexporter.
@@ -149,11 +149,11 @@ func Example_mailgun() {
 // For the section "groupcache-go" of README.md.
 //
 // This example mounts Node.Handler instead of setting NodeOptions.Serve, and cancels Run's context in place of
-// Daemon.Shutdown. In place of SetPeers, call either Node.Run or Node.SetPeers. Options.CacheFactory and Options.HashFn
-// have no equivalent, because the eviction policy and the hash function are fixed.
+// Daemon.Shutdown. To keep listing the peers yourself, call Node.SetPeers instead of Node.Run.
 //
-// Group.ResetCacheSize becomes Cache.Resize. The modules telemetry/peercacheotel and telemetry/peercacheprom replace
-// Options.MetricProvider.
+// Options.CacheFactory and Options.HashFn have no equivalent, because the eviction policy and the hash function are
+// fixed. Group.ResetCacheSize becomes Cache.Resize. The modules telemetry/peercacheotel and telemetry/peercacheprom
+// replace Options.MetricProvider.
 func Example_groupcacheGo() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -267,8 +267,7 @@ func Example_redisCache() {
 //   - otter's InvalidateAll and ristretto's Clear become Clear. There is also RemovePrefix.
 //   - With StaleFor, the TTL says when to refresh. To serve stale values mainly when loads fail or are slow
 //     (stale-if-error), add StaleWait. That replaces the synchronous refreshes of sturdyc's WithEarlyRefreshes.
-//   - NotFoundTTL replaces sturdyc's WithMissingRecordStorage. It applies to ErrNotFound, and to the errors in
-//     Options.NotFound. otter does not cache its ErrNotFound.
+//   - NotFoundTTL applies to ErrNotFound, and to the errors in Options.NotFound. otter does not cache its ErrNotFound.
 //   - Keys are strings, as in sturdyc, or typed keys (see Keyed). otter accepts any comparable type, and ristretto
 //     several types.
 func Example_oneProcess() {

@@ -26,11 +26,11 @@ type Store interface {
 // values can claim only about a third of MaxBytes. Even a flood of Sets therefore leaves room for
 // the values that are in use.
 //
-// Because it makes room for every value that you set, however unpopular, a full cache has a lower
-// hit ratio than it would with a loader. The difference is about one percentage point if a few keys
+// A full cache has a lower hit ratio than it would with a loader, because it makes room for every
+// value that you set, however unpopular. The difference is about one percentage point if a few keys
 // get most reads, and more if you loop over more keys than fit. A full cache also drops some
-// replicas. To make room, raise MaxBytes, shorten the TTLs, or remove one-time codes once they are
-// used.
+// replicas. To keep the cache from filling up, raise MaxBytes, shorten the TTLs, or remove values
+// that you no longer need, such as one-time codes that have been used.
 //
 // When a process joins or leaves, some keys move to a new owner. In rare cases, a Get then misses a
 // value that has not expired:
@@ -60,8 +60,8 @@ func render(_ context.Context, path string) ([]byte, error) { return []byte("<h1
 
 // getOrRender is how a program reads through a Store.
 //
-// Each Set costs at least as much as a Remove. A Set with a short timeout, like this one, is not
-// batched, so it adds traffic in a busy cluster.
+// Each Set costs at least as much as a Remove. A Set with a short timeout, like the one below, is
+// not batched, so it adds traffic in a busy cluster.
 func getOrRender(ctx context.Context, pages Store, path string) ([]byte, error) {
 	if page, ok, _ := pages.Get(ctx, path); ok {
 		return page, nil

@@ -71,8 +71,9 @@ import (
 // an owner that hangs sends no errors, and a requester that avoided the owner would miss its
 // entries and its Sets.
 //
-// A failing process could also ask a stand-in on behalf of its own callers. But a release with a
-// wrong database password would then show no errors until it had replaced the last healthy process.
+// Another alternative would be for a failing process to ask a stand-in on behalf of its own callers.
+// But a release with a wrong database password would then show no errors until it had replaced the
+// last healthy process.
 
 const (
 	// failingKeys is both the number of failed calls that make a process failing, and the number of

@@ -46,8 +46,8 @@ import (
 //     until one of them reaches the rest.
 //
 // An alternative to doubting values would be to empty the caches when a cut-off ends. But the last
-// survivor of a crash would then lose all its values as soon as a new process started, even while the
-// origin is down.
+// survivor of a crash would then lose all its values as soon as a new process started, even during an
+// outage of the origin.
 
 const (
 	// During a cut-off, a new epoch begins every epochTime, and the process trusts the values of the

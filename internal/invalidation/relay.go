@@ -23,10 +23,10 @@ import (
 // acknowledgements that the caller would otherwise collect itself. If the relay fails, the caller
 // sends directly. If two members act as the relay at once, that only costs more requests.
 //
-// At 500 writes a second, the relay sends about 40 requests a second to each other process, which
-// then receives about 50 in all instead of 500. The relay's CPU time in docs/sizing.md is estimated
-// from the requests that it sends. TestIndependentCallersEarnFullRounds counts the requests in
-// clusters of up to 16 processes.
+// At 500 writes a second, the relay sends about 40 rounds a second, and each other process receives
+// about 50 requests a second in all, instead of 500. TestIndependentCallersEarnFullRounds counts the
+// requests in clusters of up to 16 processes. docs/sizing.md estimates the relay's CPU time from
+// the number of requests that it sends.
 //
 // pacing.go decides when a round is sent, and relaypolicy.go has the caller's side.
 

@@ -116,6 +116,9 @@ func notAddress(seed string) error {
 
 // warnOfLoopback logs a warning if this process's URL or gossip uses a loopback address, but one of
 // the seed addresses in addrs does not. It warns only once.
+//
+// Gossip can have a loopback address even if the URL has a host name, because that name may resolve
+// to one. On Debian, for example, a machine's own name resolves to 127.0.1.1.
 func (g *Gossip) warnOfLoopback(addrs []string) {
 	self := g.members.self().URL
 	u, err := url.Parse(self)

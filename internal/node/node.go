@@ -29,9 +29,9 @@
 //
 // # Lock order
 //
-// To avoid deadlocks, the mutexes of all packages have one order. A goroutine that holds a mutex
-// may lock only the mutexes that are listed after it, whether in the same item or in a later one.
-// Never hold a mutex while the user's code runs.
+// To avoid deadlocks, all packages lock their mutexes in the order of this list. The order also
+// applies within each item. While a goroutine holds one mutex, it may lock only those that come
+// later. Never hold a mutex while the user's code runs.
 //
 //  1. node: currentRing.building
 //  2. admission: Pool.mu

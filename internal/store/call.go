@@ -323,8 +323,8 @@ func (c *Call) Retain() {
 
 // Release recycles a fetch, unless something else may still refer to it. Only the caller that
 // started the fetch may call it, after reading the result, and must not use the call afterwards.
-// The code that ends a fetch must not touch the fetch or its request once it has ended, because the
-// caller might already have released both.
+// Likewise, the code that ends a fetch must not touch it or its request afterwards, because the
+// caller may already have released both.
 //
 // Thanks to recycling, a Get that fetches from a peer allocates only the key and the value, and
 // works on memory that is already in the processor's cache. That saves a fifth of its time.

@@ -28,7 +28,7 @@ func newUsers(region string, node *peercache.Node, primary *pgx.ConnConfig, load
 // Several clusters use one database, such as one cluster in each region. Each needs a Group of its own. With the same
 // name, only one cluster would follow the database, and the others would serve old values.
 //
-// Each cluster's follower usually removes a key within milliseconds of the commit.
+// Each cluster's Follower usually removes a key within milliseconds of the commit.
 func Example_severalClusters() {
 	primary, err := pgx.ParseConfig("postgres://peercache@db/shop")
 	if err != nil {

@@ -37,7 +37,7 @@ func (c remoteCache) Clear(ctx context.Context) error { return c.cluster.Clear(c
 // it, and no right to replicate. To replace this process without a Clear, start the new one before you
 // stop the old one.
 //
-// Copy the whole example, including the type remoteCache, and add an alert in case this process goes down.
+// Copy the whole example, including the type remoteCache. Set up an alert that fires if this process is down.
 func Example_dial() {
 	if err := followFromOutside(); err != nil {
 		log.Fatal(err)

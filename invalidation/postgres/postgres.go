@@ -208,7 +208,7 @@ type prefixRemover interface {
 // uses LATIN1, and the service has the UTF-8 key "café". With the default, [Replication] misses
 // every change to that key, and [Notifications] clears the caches at each such change.
 //
-// To choose the encoding, add it to the Follower's URL:
+// To choose the encoding, set it in the Follower's connection URL:
 //
 //	postgres://peercache@db/shop?client_encoding=UTF8
 //
@@ -249,8 +249,8 @@ type Table struct {
 	// [peercache.ErrInvalidKey]) are ignored.
 	//
 	// Take care with the [spelling of a key]: if it differs from the key in the cache, there is no
-	// warning. To find such keys, check the cache with [peercache.Cache.Verify] after their rows
-	// have changed.
+	// warning. To test the spelling, change a row whose key is cached, and then call
+	// [peercache.Cache.Verify].
 	//
 	// For a [peercache.Keyed], a key or prefix that cannot match any of its keys removes nothing.
 	// The Follower logs that once for each cache, and continues.
@@ -539,8 +539,8 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // password that expires, see the ExpiringPassword example.
 //
 // To keep the Follower's role from writing, grant it no write privileges. Do not set
-// default_transaction_read_only on the role, because every server would then look read-only to
-// target_session_attrs=read-write.
+// default_transaction_read_only on the role: with target_session_attrs=read-write, Run would then
+// reject every server as read-only.
 //
 // [refused a set-up]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#refused-set-ups
 // [failovers and moves]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/maintenance.md#failovers-and-moves

@@ -1,8 +1,8 @@
 # Alert rules for peercache. A cluster is all processes with the same job and namespace. If your targets
 # have no label "namespace", leave it as it is: it then counts as empty.
 #
-# Once you fix a fault, its alert resolves within five minutes. PeercacheDiffersFromOrigin can take an hour,
-# and PeercacheInvalidationsLate ten minutes in a process with a release up to v0.4.0.
+# Once you fix a fault, its alert resolves within five minutes, with two exceptions. PeercacheDiffersFromOrigin can
+# take an hour, and PeercacheInvalidationsLate can take ten minutes for a process that runs v0.4.0 or earlier.
 groups:
   - name: peercache
     rules:

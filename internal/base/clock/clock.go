@@ -7,7 +7,7 @@
 // The zero time lies decades in the past, even inside a synctest bubble. A field that holds a
 // deadline, or the time of the last event, therefore needs no initialization.
 //
-// Tests cannot inject a clock, because testing/synctest already fakes time for all code.
+// The clock cannot be replaced. Tests use testing/synctest instead, which fakes time for all code.
 package clock
 
 import (
