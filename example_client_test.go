@@ -104,8 +104,7 @@ func ExampleClient_Remove() {
 		defer cancel()
 		writeErr := updateUser(writeCtx, "gopher")
 		removeErr := client.Remove(ctx, "users", "gopher")
-		var partial *peercache.PartialError
-		if errors.As(removeErr, &partial) {
+		if _, ok := errors.AsType[*peercache.PartialError](removeErr); ok {
 			return writeErr // the cluster keeps delivering the removal
 		}
 		return errors.Join(writeErr, removeErr)

@@ -83,6 +83,7 @@ func TestPagesShowCodeOfTheExamples(t *testing.T) {
 var (
 	heading     = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	notInAnchor = regexp.MustCompile("[^a-z0-9 _-]")
+	fencedCode  = regexp.MustCompile("(?s)```.*?```")
 )
 
 // follow returns an error if a link leads nowhere. The link is the name of a file or directory, relative to the root of the
@@ -121,6 +122,7 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	links := regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	checked := 0
 	eachFile(t, ".md", func(name, text string) {
+		text = fencedCode.ReplaceAllString(text, "") // a call such as f[T](x) looks like a link
 		for _, match := range links.FindAllStringSubmatch(text, -1) {
 			link := match[1]
 			if strings.Contains(link, "://") || strings.HasPrefix(link, "mailto:") {
@@ -234,7 +236,7 @@ func TestFiguresOfReadmeEqualThoseOfPages(t *testing.T) {
 func prose(t *testing.T, link string) string {
 	t.Helper()
 	name, anchor, _ := strings.Cut(link, "#")
-	text := regexp.MustCompile("(?s)```.*?```").ReplaceAllString(readPage(t, name), "")
+	text := fencedCode.ReplaceAllString(readPage(t, name), "")
 	if anchor != "" {
 		i := slices.Index(anchors(text), anchor)
 		if i < 0 {
