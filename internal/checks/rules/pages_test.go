@@ -172,12 +172,13 @@ var headlines = []struct{ readme, source, there string }{
 		`caused (\S+) extra database queries. With groupcache, it caused ` + figure, benchDeploys,
 		`restart[^|]*\| peercache \|(?:` + skip + `){4}` + cell + ` \| \| groupcache \|(?:` + skip + `){4}` + cell,
 	},
+	{`for ([\d,]+) cached entries`, benchDeploys, `held ` + figure + ` entries`},
 	{`hit takes about (\S+) µs`, "docs/benchmarks.md#cache-hits", figure + ` µs`},
 
 	{`(\d+) seconds per million entries`, "docs/operations.md#graceful-shutdown", figure + ` seconds[^.]*million`},
 	{`designed for up to (\d+) processes`, "docs/limits.md#cluster-size", `up to (\d+) processes`},
-	{`run (\d+) under load`, "docs/benchmarks.md", `(?i)under load[^.]*? (\d+) real processes`},
-	{`(\d+) without load`, "docs/benchmarks.md#large-clusters", `^.*\| \| (\d+) \|`}, // the last row
+	{`run (\d+) with traffic`, "docs/benchmarks.md", `(?i)under load[^.]*? (\d+) real processes`},
+	{`(\d+) without traffic`, "docs/benchmarks.md#large-clusters", `^.*\| \| (\d+) \|`}, // the last row
 	{`(\d+) in a simulation`, "docs/benchmarks.md", `simulated up to (\d+)`},
 
 	{`of (\d+) processes, in which (\d+)% of the requests`, benchLoads, `\| (16) processes[^|]* (1)% writes`},
@@ -191,6 +192,7 @@ var headlines = []struct{ readme, source, there string }{
 	{`pub/sub \|` + skip + cell + cell + cell, benchLoads, fewWrites + `.*? pub/sub \|` + loadCells},
 
 	{`With (\d+) processes, peercache adds less than half`, benchRatios, `\| (4) \| 1% \| 1,000 \| 0\.[0-4]`},
+	{`With (\d+) processes, it adds about the same`, benchRatios, `\| (16) \| 1% \| 4,000 \| 0\.9`},
 	{`With (\d+) processes and (\d+)% writes, it adds (\S+) times`, benchRatios, `\| (16) \| (10)% \| 2,000 \|` + cell},
 	{`with (\d+)% writes, peercache added`, benchLoads, `\| 16 processes[^|]* (10)% writes`},
 	{`peercache added (\d+) MiB`, benchLoads, manyWrites + ` peercache \|` + skip + skip + skip + cell},
