@@ -23,7 +23,7 @@ func (r *remote) dial(ctx context.Context, opts *peercache.NodeOptions) {
 	for ctx.Err() == nil {
 		client, err := peercache.Dial(ctx, []string{r.url}, opts)
 		if err == nil {
-			r.client.Store(client) // never closed: requests need it even during shutdown
+			r.client.Store(client) // don't close it: requests still need it during shutdown
 			return
 		}
 		slog.Warn("cannot reach another cluster", "err", err)

@@ -105,7 +105,7 @@ func ExampleNodeOptions_mappedPorts() {
 		Secret:          secret,
 		Serve:           true,
 		Gossip:          "0.0.0.0:7946",   // inside the container
-		AdvertiseGossip: "10.0.0.5:17946", // outside, and the seed for others
+		AdvertiseGossip: "10.0.0.5:17946", // the host's address, which others use as a seed
 	})
 	fmt.Println(node.Self().URL, err)
 	// Output: http://10.0.0.5:17947 <nil>

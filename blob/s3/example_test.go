@@ -21,7 +21,7 @@ func Example() {
 	files := blob.New("files", s3.New(client, "my-bucket", "public/"), &blob.Options{
 		Node:        node,
 		MaxBytes:    1 << 30,
-		NotFoundTTL: 5 * time.Second,  // requests for missing files do not all reach S3
+		NotFoundTTL: 5 * time.Second,  // remember that a file is missing
 		StaleFor:    10 * time.Minute, // keep serving cached files while S3 is down
 	})
 	http.Handle("/files/", http.StripPrefix("/files", files.SandboxedHandler()))

@@ -49,8 +49,7 @@ import (
 // only the keys that have failed (TestRetriesOfBadKeyMoveNoOtherLoad,
 // TestRetriesOfBadKeyDoNotExposeProcessToBrokenOwner).
 //
-// The takeover comes late, or not at all, in these cases (promise 16 in docs/guarantees.md has the
-// common ones):
+// The takeover comes late, or not at all, in these cases (docs/failures.md has the common ones):
 //
 //   - A call of a batch loader counts as one failure, and only if all its keys fail.
 //   - A process that owns fewer than five keys has to fail the same key repeatedly. If each load

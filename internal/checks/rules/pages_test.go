@@ -19,7 +19,7 @@ import (
 //
 //   - The first comment of a package or file explains how it works.
 //   - ARCHITECTURE.md explains how packages work together, and records rejected designs that span
-//     packages. Users should never need its glossary.
+//     packages.
 //   - Behaviour with SetPeers belongs in docs/setpeers.md.
 //   - A troubleshooting table must give each symptom's cause and fix.
 

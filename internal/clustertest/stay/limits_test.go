@@ -18,8 +18,8 @@ var (
 	afterFirstMinute  = limit{"handoff.md", "After that minute, a Get of an entry that has not arrived is a miss."}
 	unacceptedSet     = limit{"failures.md", "When neither process accepts the value, the Set only removes the key."}
 	silentReceiver    = limit{"handoff.md", "The process gives up sooner if the recipients stay silent for five seconds."}
-	leaverWithOldList = limit{"handoff.md", "If B leaves at the same time and exits first, A might keep trying to " +
-		"contact B. In A, `Get` can then miss values"}
+	leaverWithOldList = limit{"handoff.md", "A leaving process can't update its list, so it might keep contacting " +
+		"peers that have already exited. Its calls to `Get` can then report a miss"}
 	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
 )
 
