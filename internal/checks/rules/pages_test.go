@@ -177,7 +177,7 @@ var headlines = []struct{ readme, source, there string }{
 
 	{`(\d+) seconds per million entries`, "docs/operations.md#graceful-shutdown", figure + ` seconds[^.]*million`},
 	{`designed for up to (\d+) processes`, "docs/limits.md#cluster-size", `up to (\d+) processes`},
-	{`run (\d+) with traffic`, "docs/benchmarks.md", `(?i)under load[^.]*? (\d+) real processes`},
+	{`run (\d+) processes with traffic`, "docs/benchmarks.md", `(?i)under load[^.]*? (\d+) real processes`},
 	{`(\d+) without traffic`, "docs/benchmarks.md#large-clusters", `^.*\| \| (\d+) \|`}, // the last row
 	{`(\d+) in a simulation`, "docs/benchmarks.md", `simulated up to (\d+)`},
 

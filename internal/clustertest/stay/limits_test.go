@@ -16,8 +16,8 @@ var (
 		"it might not find a value that a peer holds."}
 	lateInvalidation  = limit{"failures.md", "an earlier removal of the key can arrive late and erase the new value."}
 	afterFirstMinute  = limit{"handoff.md", "After that minute, a Get of an entry that has not arrived is a miss."}
-	unacceptedSet     = limit{"failures.md", "When neither process accepts the value, the Set only removes the key."}
-	silentReceiver    = limit{"handoff.md", "The process gives up sooner if the recipients stay silent for five seconds."}
+	unacceptedSet     = limit{"failures.md", "When neither process accepts the new value, `Set` still removes the old one."}
+	silentReceiver    = limit{"handoff.md", "gives up sooner if five seconds pass without a response from any recipient."}
 	leaverWithOldList = limit{"handoff.md", "A leaving process can't update its list, so it might keep contacting " +
 		"peers that have already exited. Its calls to `Get` can then report a miss"}
 	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
