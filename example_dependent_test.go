@@ -42,7 +42,7 @@ func newPages(users *peercache.Cache[string], opts *peercache.Options) *peercach
 }
 
 func removeUser(ctx context.Context, users, pages *peercache.Cache[string], id string) error {
-	source := users.Remove(ctx, id)  // remove the source first
-	derived := pages.Remove(ctx, id) // then the computed key, even after an error
+	source := users.Remove(ctx, id)  // remove the user first
+	derived := pages.Remove(ctx, id) // then the page, even after an error
 	return errors.Join(source, derived)
 }

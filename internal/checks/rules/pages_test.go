@@ -150,7 +150,7 @@ const (
 
 	benchDeploys = "docs/benchmarks.md#reads-during-deploys-and-failures"
 	benchRatios  = "docs/benchmarks.md#cpu-time-compared-with-redis"
-	benchLoads   = "docs/benchmarks.md#database-loads-and-stale-values"
+	benchLoads   = "docs/benchmarks.md#database-queries-and-outdated-reads"
 	benchMemory  = "docs/benchmarks.md#resident-memory-and-gomemlimit"
 	benchTimes   = "docs/benchmarks.md#cpu-time-compared-with-redis"
 
@@ -170,7 +170,7 @@ var headlines = []struct{ readme, source, there string }{
 	{`current release is (v[\d.]+\d)`, "CHANGELOG.md", `^.*?## (v[\d.]+\d)`},
 	{
 		`caused (\S+) extra database queries. With groupcache, it caused ` + figure, benchDeploys,
-		`restart[^|]*\| peercache \|(?:` + skip + `){4}` + cell + ` \| \| groupcache \|(?:` + skip + `){4}` + cell,
+		`restart[^|]*\| peercache \|(?:` + skip + `){3}` + cell + ` \| \| groupcache \|(?:` + skip + `){3}` + cell,
 	},
 	{`for ([\d,]+) cached entries`, benchDeploys, `held ` + figure + ` entries`},
 	{`hit takes about (\S+) µs`, "docs/benchmarks.md#cache-hits", figure + ` µs`},

@@ -18,8 +18,7 @@ var (
 	afterFirstMinute  = limit{"handoff.md", "After that minute, a Get of an entry that has not arrived is a miss."}
 	unacceptedSet     = limit{"failures.md", "When neither process accepts the new value, `Set` still removes the old one."}
 	silentReceiver    = limit{"handoff.md", "gives up sooner if five seconds pass without a response from any recipient."}
-	leaverWithOldList = limit{"handoff.md", "A leaving process can't update its list, so it might keep contacting " +
-		"peers that have already exited. Its calls to `Get` can then report a miss"}
+	leaverWithOldList = limit{"handoff.md", "In a leaving process, `Get` can report a miss for a session that exists"}
 	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
 )
 
