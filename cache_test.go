@@ -185,7 +185,7 @@ func TestCallersShareALoad(t *testing.T) {
 	})
 }
 
-func TestWaiterLeavesOnItsOwnContext(t *testing.T) {
+func TestGetReturnsWhenItsContextEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type tag struct{}
 		cache := peercache.New("c", func(ctx context.Context, _ string) (string, time.Duration, error) {

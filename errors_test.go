@@ -87,7 +87,7 @@ func wantIdentities(t *testing.T, where string, c *peercache.Cache[int]) {
 	}
 }
 
-func TestErrorsAreTheSameAtEveryNode(t *testing.T) {
+func TestErrorsAreTheSameInEveryProcess(t *testing.T) {
 	testtier.Slow(t)
 	for _, remembered := range []time.Duration{0, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

@@ -47,7 +47,7 @@ func TestSilentPeerTimesOut(t *testing.T) {
 
 // The answers have arrived. The goroutine that reads them waits for a processor, and the timer that
 // looks for silent peers does not.
-func TestBusyProcessDoesNotTakePeerForSilent(t *testing.T) {
+func TestBusyProcessHasNoFalseTimeouts(t *testing.T) {
 	for name, secret := range map[string]string{"connection": "", "TLS": oldSecret} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

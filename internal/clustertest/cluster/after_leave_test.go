@@ -266,7 +266,7 @@ func TestNothingRemovedIsServedIfAllLeave(t *testing.T) {
 // In this random trial, all nodes of a small cluster leave at random times within half a second.
 // They keep calling Remove and Get, during and after their leaves. No Get may fail, and after a
 // Remove returns nil, no node may return the removed value.
-func TestNothingRemovedIsServedAfterRandomLeaves(t *testing.T) {
+func TestRemovalsSurviveRandomShutdowns(t *testing.T) {
 	testtier.Slow(t)
 	for seed := range testtier.FullOr(uint64(200), 6) {
 		synctest.Test(t, func(t *testing.T) {

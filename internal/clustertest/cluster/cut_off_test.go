@@ -64,7 +64,7 @@ func wantVersion(t *testing.T, cache clustertest.Getter[int64], keys []string, w
 }
 
 // The process reads all the time. In a large cluster, its gossip needs most of a minute to drop all peers.
-func TestCutOffProcessServesNoRemovedValueFor15Seconds(t *testing.T) {
+func TestCutOffProcessDropsRemovedValueWithin15Seconds(t *testing.T) {
 	testtier.Slow(t)
 	for name, tt := range map[string]struct {
 		nodes int

@@ -170,7 +170,7 @@ func TestSlowLoadOfCutOffProcessCompletes(t *testing.T) {
 	})
 }
 
-func TestWriteOfCutOffProcessIsPartial(t *testing.T) {
+func TestCutOffProcessReturnsPartialError(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c, caches, origin, keys := cutOffCluster(t, clustertest.ByLoader, d, 3, peercache.Options{})
 		c.Partition([]int{0})
@@ -217,7 +217,7 @@ func TestLastSurvivorRemovesWithoutErrorAfterTenMinutes(t *testing.T) {
 }
 
 // The last requests of a service still write after its node has left.
-func TestWriteOfCutOffProcessIsPartialAfterLeave(t *testing.T) {
+func TestCutOffProcessReturnsPartialErrorAfterLeave(t *testing.T) {
 	clustertest.EachDiscovery(t, func(t *testing.T, d clustertest.Discovery) {
 		c, caches, _, keys := cutOffCluster(t, clustertest.ByLoader, d, 3, peercache.Options{})
 		c.Partition([]int{0})

@@ -14,7 +14,7 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-func TestDeathCausesNoLoadsWithReplicas(t *testing.T) {
+func TestCrashCausesNoLoadsWithReplicas(t *testing.T) {
 	testtier.Slow(t)
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {

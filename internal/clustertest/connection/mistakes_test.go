@@ -71,7 +71,7 @@ func answer(status int, text string) func(http.Handler) http.Handler {
 }
 
 // All processes of a service make the same mistake, so each must find its own.
-func TestNodeLogsItsMistakeWithCure(t *testing.T) {
+func TestUnreachableURLIsLoggedWithAdvice(t *testing.T) {
 	withoutUpgrade := func(h http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			r.Header.Del("Upgrade")
@@ -222,7 +222,7 @@ func TestNodesShareOverTransportWithoutUpgrade(t *testing.T) {
 	}
 }
 
-func TestNodeLogsForgottenJoin(t *testing.T) {
+func TestForgottenJoinIsLogged(t *testing.T) {
 	for name, use := range map[string]func(context.Context, *peercache.Cache[string]) error{
 		"Get":    func(ctx context.Context, c *peercache.Cache[string]) error { _, err := c.Get(ctx, "k"); return err },
 		"Remove": func(ctx context.Context, c *peercache.Cache[string]) error { return c.Remove(ctx, "k") },
@@ -302,7 +302,7 @@ func TestNodeWithoutGossipLogsThatNoPeerReachesIt(t *testing.T) {
 	})
 }
 
-func TestNodeLogsWrongSeeds(t *testing.T) {
+func TestWrongSeedAddressesAreLogged(t *testing.T) {
 	for name, c := range map[string]struct {
 		seeds  []string
 		atOnce string // logged by Join

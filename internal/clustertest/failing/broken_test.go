@@ -36,7 +36,7 @@ func eachSize(t *testing.T, test func(t *testing.T, processes int)) {
 	}
 }
 
-func TestBrokenProcessFailsFewGetsOfItsPeers(t *testing.T) {
+func TestBrokenLoaderBarelyAffectsPeers(t *testing.T) {
 	testtier.Slow(t)
 	for name, change := range map[string]func(*design){
 		"plain":    func(*design) {},
@@ -115,7 +115,7 @@ func TestManyBrokenProcessesFailFewGetsEach(t *testing.T) {
 	}
 }
 
-func TestProcessWhoseLoadsHangIsPassedOver(t *testing.T) {
+func TestPeersBypassHangingLoader(t *testing.T) {
 	testtier.Slow(t)
 	for _, patience := range []time.Duration{0, time.Second} {
 		t.Run(fmt.Sprint("deadline ", patience), func(t *testing.T) {

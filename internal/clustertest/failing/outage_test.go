@@ -47,7 +47,7 @@ func beside(t *testing.T, d design, f fault, first time.Duration) (atFirst, late
 	return atFirst, later
 }
 
-func TestOutageOfOriginAddsFewLoads(t *testing.T) {
+func TestOriginOutageAddsFewLoads(t *testing.T) {
 	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		fault        fault

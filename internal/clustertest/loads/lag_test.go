@@ -132,7 +132,7 @@ func (s *lagSetup) want(key string, version int) {
 // removals that it has missed, it caches no value for a changed key. And a new process that its peers could not reach
 // is unsure of the invalidations that arrive before it is ready: it caches none of their keys in the last 3 seconds of
 // their lag.
-func TestEachChangeCostsOneMoreLoad(t *testing.T) {
+func TestKeyIsReloadedOnceAfterOriginLag(t *testing.T) {
 	testtier.Slow(t)
 	withLag(t, true, func(s *lagSetup) {
 		ctx, c := s.t.Context(), s.caches[0]

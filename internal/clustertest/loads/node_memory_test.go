@@ -58,7 +58,7 @@ func TestNodeRejectsNegativeMaxBytes(t *testing.T) {
 	}
 }
 
-func TestCachesStayWithinMaxBytesOfNode(t *testing.T) {
+func TestCachesStayWithinSharedMaxBytes(t *testing.T) {
 	testtier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const maxBytes = 256 << 10

@@ -78,7 +78,7 @@ func measured(queries *gauge, d time.Duration) peercache.Loader[string] {
 	})
 }
 
-func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
+func TestShortBurstOfLoadsIsQueued(t *testing.T) {
 	testtier.Slow(t)
 	for name, c := range map[string]struct {
 		maxLoads, gets int
@@ -115,7 +115,7 @@ func TestBurstThatOriginCanTakeIsNotRefused(t *testing.T) {
 //
 // A refusal can come before LoadTimeout in one rare case. An owner learns of a caller in another process a little late,
 // usually by 10 ms at most. If it sheds the load just then, that caller gets ErrOverloaded at once.
-func TestLastingOverloadIsRefusedAfterLoadTimeoutAndKeepsOriginBusy(t *testing.T) {
+func TestSustainedOverloadFailsAfterLoadTimeout(t *testing.T) {
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		const load, maxLoads, rounds, timeout = 50 * time.Millisecond, 4, 160, 2 * time.Second
 		cache := clustertest.New(loading, "c", slowly(load), &peercache.Options{MaxLoads: maxLoads, LoadTimeout: timeout})

@@ -15,7 +15,7 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-func TestNothingRemovedIsServedWhileNodeJoins(t *testing.T) {
+func TestRemovalReachesJoiningProcess(t *testing.T) {
 	testtier.Slow(t)
 	t.Parallel()
 	var row atomic.Int64

@@ -63,7 +63,7 @@ func runBusy() {
 	fmt.Println(gets, n.Stats().Timeouts, loads.Load())
 }
 
-// TestBusyProcessDoesNotTakePeerForSilent shows the same in simulated time.
+// TestBusyProcessHasNoFalseTimeouts shows the same in simulated time.
 func TestBusyProcessLeavesLoadsToItsPeer(t *testing.T) {
 	testtier.Soak(t) // it takes a minute, and its peer needs a processor in time
 	peer := clustertest.NewUnjoined(t, clustertest.Anywhere, peercache.NodeOptions{Weight: 100}, clustertest.ValueOf)

@@ -102,7 +102,7 @@ func TestKilledProcessFailsNoGet(t *testing.T) {
 // The kernel of a stopped process still accepts connections, but nothing answers. No Get may
 // fail. TestPausedPeerDelaysFewGets checks in simulated time how long Gets take; here that
 // is only logged.
-func TestStoppedProcessFailsNoGet(t *testing.T) {
+func TestGetsSucceedWhilePeerIsPaused(t *testing.T) {
 	testtier.Processes(t)
 	testtier.Slow(t)
 	if !testtier.IsSoak() {

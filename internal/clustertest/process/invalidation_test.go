@@ -46,7 +46,7 @@ func bound(t *testing.T, what string, got, promised time.Duration) {
 
 // A process is stopped while the others invalidate its keys. After it resumes it must not
 // serve the old values.
-func TestResumedProcessServesNoInvalidatedValue(t *testing.T) {
+func TestResumedProcessServesNoRemovedValue(t *testing.T) {
 	testtier.Processes(t)
 	testtier.Slow(t)
 	if !testtier.IsSoak() {

@@ -24,7 +24,7 @@ var minutes = flag.Int("minutes", 10, "in the soak, how many minutes the test of
 // In this random trial, real processes are paused, killed, started and told to leave while they
 // read and change keys. No Get may return a value that a Set or Remove invalidated, if that call
 // returned nil before the Get began.
-func TestRandomFaultsExposeNoInvalidatedValue(t *testing.T) {
+func TestRemovalsSurviveRandomFaults(t *testing.T) {
 	testtier.Processes(t)
 	testtier.Slow(t)
 	var length time.Duration // 0: each fault once

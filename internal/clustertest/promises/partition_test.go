@@ -14,7 +14,7 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-func TestPartitionedNodesCatchUpAfterHeal(t *testing.T) {
+func TestProcessesCatchUpAfterPartition(t *testing.T) {
 	testtier.Slow(t)
 	clustertest.EachLoadingAndDiscovery(t, func(t *testing.T, loading clustertest.Loading, discovery clustertest.Discovery) {
 		c := discovery.NewCluster(t, 5)

@@ -2,7 +2,7 @@
 // leave. Stored values must stay in the cache, and removed values must stay removed. The package
 // has two random trials.
 //
-// TestValuesStay checks that the cache loses nothing in ordinary events, as long as it has room.
+// TestValuesStayCachedAsProcessesComeAndGo checks that the cache loses nothing in ordinary events, as long as it has room.
 // (Package promises mostly checks that no value is wrong, which an empty cache would pass.) A seed
 // chooses gossip or a registry, and a schedule of joins, leaves, short partitions, pauses and slow
 // links. Some handoffs of entries take seconds, and some take minutes. Meanwhile all processes read
@@ -21,7 +21,7 @@
 //
 // This runs one seed of a trial, with the log of its processes:
 //
-//	go test ./internal/clustertest/stay -run TestValuesStay -v -seed 7 -seeds 1
+//	go test ./internal/clustertest/stay -run TestValuesStayCachedAsProcessesComeAndGo -v -seed 7 -seeds 1
 //
 // A seed fixes the schedule, but neither the order of goroutines nor the library's random choices.
 package stay
@@ -40,7 +40,7 @@ import (
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
-func TestValuesStay(t *testing.T) {
+func TestValuesStayCachedAsProcessesComeAndGo(t *testing.T) {
 	eachSeed(t, testtier.FullOr(40, testtier.PlainOr(2, 4)), 200, func(t *testing.T, seed uint64) {
 		s := draw(seed)
 		t.Log(s)
