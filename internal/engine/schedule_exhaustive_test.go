@@ -391,7 +391,7 @@ func tryAll(t *testing.T, families []family, limit int) (complete bool) {
 	return complete
 }
 
-func TestPromisesHoldInEveryInterleaving(t *testing.T) {
+func TestPromisesHoldInShortInterleavings(t *testing.T) {
 	testtier.Slow(t)
 	families := smallFamilies(t)
 	if !testtier.IsSoak() || testtier.UnderRace() { // the race detector looks within steps, not at their order

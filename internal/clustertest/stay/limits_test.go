@@ -19,7 +19,7 @@ var (
 	unacceptedSet     = limit{"failures.md", "When neither process accepts the new value, `Set` still removes the old one."}
 	silentReceiver    = limit{"handoff.md", "gives up sooner if five seconds pass without a response from any recipient."}
 	leaverWithOldList = limit{"handoff.md", "In a leaving process, `Get` can report a miss for a session that exists"}
-	disputedOwner = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
+	disputedOwner     = limit{"migrating/get-set.md", "A Get may also miss a value until the processes agree on its owner"}
 )
 
 // nonMember is the only limit that excuses an old value. See readsOldValueLocked.

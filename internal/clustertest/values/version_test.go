@@ -12,7 +12,7 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-func TestOldAndNewProcessesShareOnlyRemovals(t *testing.T) {
+func TestDifferentVersionsShareOnlyRemovals(t *testing.T) {
 	testtier.Slow(t)
 	clustertest.EachLoading(t, func(t *testing.T, loading clustertest.Loading) {
 		c, ctx := clustertest.NewCluster(t, 4), t.Context()
