@@ -44,7 +44,7 @@ func run(ctx context.Context, url string, secret []byte, endpoints []string) err
 	users := peercache.New("users", peercache.TTL(time.Minute, loadUser), &peercache.Options{Node: node})
 	go func() {
 		select {
-		case <-node.Ready(): // before that, a Remove reaches no other process
+		case <-node.Ready(): // until the node is ready, Remove reaches no peers
 			work(ctx, users)
 		case <-ctx.Done():
 		}
