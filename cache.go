@@ -546,7 +546,7 @@ func (c *Cache[V]) addKeyTypeError(err error, keys []string, prefix string) erro
 // could not pass its entries on. When you switch the cache on again, it starts empty, so expect the
 // most queries to the origin at first.
 //
-// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#switching-a-cache-off-and-on
+// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#add-an-off-switch
 func (c *Cache[V]) Resize(maxBytes int64) {
 	if c.client != nil {
 		return // a cache with a Client never stores anything
@@ -560,6 +560,8 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 // Close does nothing.
 //
 // Most programs never call Close. Only a cache that has [Options].VerifyEvery and no node needs it.
+// You can also use it to discard a cache while the program keeps running, which is not possible for
+// a group in golang/groupcache.
 //
 // In a cluster, close a cache after [Node.Leave], which hands its entries off to other processes.
 // The node keeps the entries of a closed cache for 10 more seconds, so that a Leave that is

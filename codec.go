@@ -45,6 +45,11 @@ import (
 // If the cache serializes values, New warns about two kinds of exported fields that arrive as zero:
 // a sync.Map, and a field that is tagged json:"-" and contains a pointer, map or interface.
 //
+// An exported field that is tagged json:"-" is still sent if it holds only booleans, numbers,
+// strings or times. To keep a secret from other processes, tag it both json:"-" and peercache:"-".
+// The second tag is not enough on its own, because it does not apply to a struct that is sent as
+// JSON, such as an unlisted type in an any (see [TypeOf]).
+//
 // # Marshal methods
 //
 // A type has Marshal methods if it has MarshalBinary, GobEncode, MarshalText or MarshalJSON,
@@ -68,7 +73,8 @@ import (
 // # Unexported fields
 //
 // The default serialization copies unexported fields too. If a struct is serialized field by field,
-// New panics for an unexported field that is unsafe to copy:
+// an unexported field that is tagged json:"-" or peercache:"-" is left out, and arrives as zero.
+// New panics for any other unexported field that is unsafe to copy:
 //
 //   - The field is in a struct that has a lock or an atomic, or it leads to such a struct. Another
 //     goroutine may be changing the data.

@@ -46,6 +46,10 @@ import (
 // load must pass its own context, rather than the request's, to [Changed] and to a nested Get or
 // GetOrLoad. Nested loads can deadlock without it.
 //
+// Do not call GetOrLoad while holding a connection from a pool that any caller's function uses. The
+// waiting callers can exhaust the pool, so that the function gets no connection and they all time
+// out.
+//
 // If load wraps code that takes no context, the cache cannot cancel that code. Set LoadTimeout
 // above the code's longest running time, because a result that arrives later is never stored. If
 // the code makes nested calls, avoid the deadlock by setting Options.MaxLoads to -1 and leaving

@@ -33,10 +33,17 @@ import "context"
 // A cache that has no loader asks the leaving process for the value instead, and waits briefly for
 // the answer.
 //
+// SetPeers fails once Leave has been called, so the leaving process may keep contacting peers that
+// have already exited. Its Gets can then miss values that exist, and its Sets and Removes can fail.
+//
 // After Leave, the node no longer answers peers, but the service can finish its last requests. Each
 // Get asks the process that owns the key, and nothing is kept in memory. Set, Remove, RemovePrefix
-// and Clear [still reach all members], including members that joined later. If this process was the
-// last member, its caches keep working on their own.
+// and Clear [still reach all members], including members that joined later.
+//
+// That works only while one of this process's former peers is still a member. Once they have all
+// stopped, Remove can fail, or return nil without reaching new processes. If this process was the
+// last member, its caches keep working on their own, but they no longer receive Removes and so may
+// serve removed values.
 //
 // Gossip's timers end within 2 seconds after Leave, and running loads end within
 // [Options].LoadTimeout. From then on, the node has no goroutines and no connections between calls.

@@ -95,7 +95,7 @@ func TTL[V any](ttl time.Duration, load func(ctx context.Context, key string) (V
 // not set [Options].StaleFor for values that must not be used after they expire. On a machine
 // [that may sleep], such as a laptop, also check the expiry after Get.
 //
-// [that may sleep]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-1
+// [that may sleep]: https://github.com/peercache/peercache/blob/main/docs/failures.md#when-a-value-expires-late
 func TTLUntil(expiry time.Time) time.Duration {
 	if ttl := time.Until(expiry); ttl > 0 {
 		return ttl

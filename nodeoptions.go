@@ -47,7 +47,8 @@ type NodeOptions struct {
 	// one of them gets an IP address that the other had before.
 	//
 	// A cluster may span availability zones, but run a separate cluster in each data center or
-	// cloud region.
+	// cloud region. A cluster is meant for up to 200 processes. If a region has more, split it into
+	// clusters of about 50.
 	Cluster string
 
 	// Secret encrypts and authenticates all traffic between processes, both gossip and requests.
@@ -70,6 +71,10 @@ type NodeOptions struct {
 
 	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret]. The
 	// manual says how often to do that, and gives steps with which no request fails. Default none.
+	//
+	// Rotation is needed because gossip's cipher, AES-GCM, is safe for only 2^32 messages per secret
+	// (NIST SP 800-38D). Each process sends about 8 messages a second, so a cluster of 200 reaches
+	// that limit in about a month, and a cluster of 15 in just over a year.
 	//
 	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
@@ -108,8 +113,12 @@ type NodeOptions struct {
 	// firewall, keeps unauthenticated clients away from the node's URL and its gossip port. Default
 	// false: [NewNode] and [Node.SetPeers] return an error for a node that would be unprotected.
 	//
+	// If the node has neither a Secret nor TLS, Insecure lets an outsider who reaches its URL, even
+	// through your public proxy, remove keys and clear caches. With SetPeers, that outsider can also
+	// read and change values, because the node cannot tell them from its peers.
+	//
 	// Without a Secret, gossip is neither encrypted nor authenticated, even with TLS. See the
-	// [threat model] for what an outsider can do.
+	// [threat model] for what else an outsider can do.
 	//
 	// [threat model]: https://github.com/peercache/peercache/blob/main/docs/security.md#threat-model
 	Insecure bool
@@ -146,8 +155,9 @@ type NodeOptions struct {
 	//
 	// When you size a process, expect its caches to fill up. Leave a margin, because the processes'
 	// shares of the keys differ by about 5%. The limit does not cover the buffers of connections, or
-	// the node's bookkeeping about the cluster. Without GOMEMLIMIT, a process can take more than 3
-	// times MaxBytes during a deploy.
+	// the node's bookkeeping about the cluster. That bookkeeping includes up to 15 MiB for the tables
+	// that assign keys to processes, and up to 40 MiB for the records of recent Sets and removals.
+	// Without GOMEMLIMIT, a process can take more than 3 times MaxBytes during a deploy.
 	//
 	// [how much of a container's memory]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
 	MaxBytes int64

@@ -83,6 +83,9 @@ type Options struct {
 	//
 	// The cache measures each value itself, but does not count the following memory:
 	//
+	//   - the rest of a larger allocation that a pointer or substring in the value keeps alive. A
+	//     cache with a node or CloneValues normally avoids that, because serializing copies the
+	//     value. But no cache copies a plain string that is passed to Set, or a [ByteView].
 	//   - the unexported fields of a struct that has a mutex
 	//   - fields that UnmarshalJSON restored, if the type has no Marshal method
 	//   - in a cache without a node, fields that would not be serialized, and the space that deleted
@@ -95,8 +98,9 @@ type Options struct {
 	// A running Set holds its value outside this limit, and so does a Get that waits for a reload
 	// (see StaleWait). Nothing limits the total size of those values.
 	//
-	// An entry can hold its value both serialized and as a Go value. If a very large entry has no room
-	// for both forms, every Get has to deserialize the value.
+	// An entry can hold its value both serialized and as a Go value, which makes Gets faster. Its
+	// strings normally count only once, because they point into the serialized bytes. If a very
+	// large entry has no room for both forms, every Get has to deserialize the value.
 	//
 	// However high MaxBytes is, a value is not cached if it exceeds 16 MiB when serialized. A cache
 	// with neither a node nor CloneValues does not serialize values, and applies that limit to the
@@ -108,7 +112,7 @@ type Options struct {
 	// plus the process's other heap. Keep it within 90% of the container's memory. This does not
 	// hold for []byte values, which the cache copies, or if the heap has many small objects.
 	//
-	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#switching-a-cache-off-and-on
+	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#add-an-off-switch
 	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/memory.md#the-size-of-an-entry
 	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
 	MaxBytes int64
@@ -168,13 +172,13 @@ type Options struct {
 	// protect an origin that is down from a stream of retries; a second is enough. Default 0: every
 	// Get after a failure calls the loader again. A negative value means the same.
 	//
-	// While an error is cached, the key's owner returns it to the callers in all processes. Set and
-	// all removals drop a cached error. The error of a failed batch is cached for all its keys,
-	// even if a single malformed key caused it.
+	// While an error is cached, the key's owner returns it to the callers in all processes. However,
+	// an owner [whose loads keep failing] may ask its peers to load the key instead. Set and all
+	// removals drop a cached error. The error of a failed batch is cached for all its keys, even if
+	// a single malformed key caused it.
 	//
 	// ErrOverloaded and panics are never cached. ErrorTTL does not apply to a key that has a stale
-	// value (see StaleFor), because callers get that value instead. The guarantees describe another
-	// exception, for an owner [whose loads keep failing].
+	// value (see StaleFor), because callers get that value instead.
 	//
 	// [whose loads keep failing]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	ErrorTTL time.Duration
@@ -242,6 +246,11 @@ type Options struct {
 	// peer does not answer, because this process then cannot confirm that it has received every
 	// Remove.
 	//
+	// If the origin changes without a Remove, the owner may load the new value while copies still
+	// hold the old one. If CopyTTL is 0, a background check keeps a constantly read copy from
+	// lagging behind the owner by more than 13 seconds. A rarely read copy can lag for longer. So
+	// can a large one, because the check compares only the length and the first 64 KiB.
+	//
 	// CopyTTL also limits how long a process keeps a value that it had to load itself because no
 	// owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is negative.
 	// CopyTTL does not apply to the entries that a process holds as a replica (see Replicas).
@@ -280,8 +289,8 @@ type Options struct {
 
 	// StaleWait is how long a Get waits for the reload of an expired value. With it, StaleFor
 	// serves the old value mainly when the origin fails or is slow (stale-if-error). Set it to a
-	// few times the usual duration of a load. It has no effect without StaleFor. Default 0: no Get
-	// waits. A negative value means the same.
+	// few times the usual duration of a load, as [the guide] shows. It has no effect without
+	// StaleFor. Default 0: no Get waits. A negative value means the same.
 	//
 	// A waiting Get returns the reloaded value or "not found". It returns the expired value if the
 	// reload fails, or is still running StaleWait after the reload began. If the key was removed in
@@ -294,8 +303,7 @@ type Options struct {
 	// time for other work, give the Gets a shorter deadline than the request's.
 	//
 	// After a failed or slow reload, Gets may return expired values at once for about half a
-	// minute. In a busy service, an outage therefore delays only the first few Gets. See
-	// [the guide] for details.
+	// minute. In a busy service, an outage therefore delays only the first few Gets.
 	//
 	// A Get returns the expired value without waiting if the key's owner or replica lacks the
 	// option, or has a different Version.
@@ -381,8 +389,10 @@ type Options struct {
 	// its own MaxBytes. It answers if the owner has failed or [is slow]. See also
 	// [NodeOptions].Zone, and the measurements of [the loads after a crash].
 	//
-	// Replicas that do not fit into memory lower the hit ratio. Choose MaxBytes so that the entries
-	// in use, counted 1 + Replicas times, take at most two thirds of the cluster's memory.
+	// Replicas that do not fit into memory lower the hit ratio. In simulations, it fell by up to 7
+	// percentage points in caches with a loader, and by 17 in a cache filled with Set. Choose
+	// MaxBytes so that the entries in use, counted 1 + Replicas times, take at most two thirds of
+	// the cluster's memory.
 	//
 	// Once a cache is full, it keeps replicas only for popular entries, which other processes keep
 	// requesting. If those entries and their replicas fit into two thirds of the memory, a crash loses
