@@ -77,7 +77,9 @@ linters:
 
   exclusions:
     generated: strict # excludes files with the header that the Go project defines for generated code
-    warn-unused: true # an exclusion that matches nothing now could hide a later finding
+    # An exclusion that matches nothing now could hide a later finding. Ignore these warnings when
+    # you lint only some packages (make PKG=...), because the exclusions are for other packages.
+    warn-unused: true
     rules:
       - linters: [forbidigo] # elsewhere a panic reports misuse at construction, or is the purpose of a test
         text: what a peer sends

@@ -1,3 +1,5 @@
+// This is a separate module, so that users of peercache don't have to download the other caches.
+
 module github.com/peercache/peercache/bench
 
 go 1.26.0

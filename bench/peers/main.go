@@ -96,8 +96,9 @@
 // even with TLS in peercache. A struct must be serialized, so fetching a small one takes 50% more
 // CPU time than fetching plain bytes.
 //
-// Through a proxy that refuses upgrades, a fetch of 100 bytes took 29 times the CPU time, with
-// 256 callers. The published result for 1 MiB values had four callers.
+// Through a proxy that refuses upgrades, the rate of fetches fell by about 75% for 1 MiB values
+// with four callers. For 100-byte values with 256 callers, it fell by 96%, and each fetch took 29
+// times the CPU time.
 //
 // With four callers and values of 1 MiB, TLS cut the rate of peercache, Redis and memcached by
 // 60–66%, and roughly tripled their CPU time. This table compares peercache with the other two:

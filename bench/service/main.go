@@ -9,7 +9,7 @@
 //
 // A scene is a workload, a number of processes and a share of changes, and has a table for each rate. Each
 // store has processes of its own. The stores take turns: in each round, each answers the same
-// requests while the others wait.
+// requests while the others wait. A slow period on the machine therefore affects them all equally.
 //
 // The program starts redis-server from PATH. If that is missing, it says so and leaves out
 // the stores that need it. CPU time, memory and the counts of system calls are measured on Linux only.
@@ -90,12 +90,13 @@
 //
 // # The published rows
 //
-// These commands, in the root of the repository, measure the results under "What does peercache cost compared with
-// Redis?" in docs/benchmarks.md. The first, second and fourth are the rows of its table of ratios. The fourth has
-// smaller caches, and a lower rate so that the two cores are not exhausted. The third repeats the second at a quarter
-// of the rate. The fifth measures values that fill all four processes, and the last two measure writes to unread keys.
-// Each command makes three runs with new processes (-starts). The figures are their medians, but stale reads are counted
-// over all three.
+// These commands, in the root of the repository, measure the results under "What does peercache
+// cost compared with Redis?" in docs/benchmarks.md. The first, second, fourth and last are the rows
+// of its table of ratios. The fourth has smaller caches, and a lower rate so that the two cores are
+// not exhausted. The third repeats the second at a quarter of the rate. The fifth measures values
+// that fill all four processes, and the last two measure writes to unread keys. Each command makes
+// three runs with new processes (-starts). The figures are their medians, but stale reads, which
+// the page calls outdated reads, are counted over all three.
 //
 //	runs='-secret -mib 16 -starts 3' stores='-stores peercache,redis,redis-csc,otter'
 //	make bench-service FLAGS="$runs -workloads fits -processes 4 -rate 1000 -together -warm 5000 -rounds 1 -lead 6s -time 24s"
@@ -140,8 +141,8 @@
 //	redis      1.7                 0%                   5,188                    74 MiB
 //	otter      29                  71%                  0                        156 MiB
 //
-// In the fourth and fifth commands, peercache's memory can include up to 15 MiB per process that is left over from
-// starting the cluster: see "Memory outside MaxBytes" in docs/memory.md.
+// In the fourth and fifth commands, peercache's memory can include up to 15 MiB per process that is
+// left over from starting the cluster: see the comment of NodeOptions.MaxBytes.
 //
 // In the sixth command, peercache added 75 µs per request, redis-csc 38 µs, and redis 136 µs.
 //

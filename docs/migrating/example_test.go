@@ -69,8 +69,11 @@ func (c oldCache) Delete(_ context.Context, id string) error {
 	return nil
 }
 
-// For the section "Switch in three deploys" of README.md. Two processes share the old cache: one runs step 1, and the
-// other runs step 2. Package bench/switching tests the steps with real processes and a real Redis.
+// For the section "Switch in three deploys" of README.md. A service needs these steps only if it
+// deletes or overwrites cached values. Otherwise it can switch in a single deploy.
+//
+// Here, two processes share the old cache: one runs step 1, and the other runs step 2. Package
+// bench/switching tests the steps with real processes and a real Redis.
 func Example_threeDeploys() {
 	type (
 		reader func(ctx context.Context, id string) (User, error)

@@ -13,13 +13,15 @@ import (
 // A Discovery is how the nodes of a test's cluster find their peers.
 type Discovery string
 
-// The promises hold with both. docs/setpeers.md names each difference.
+// The promises hold with both. docs/setpeers.md has the main differences.
 const (
 	Gossip   Discovery = "gossip"   // Node.Join
 	Registry Discovery = "registry" // Node.SetPeers, see cachetest.NewRegistryCluster
 )
 
-// EachDiscovery runs a test once with each Discovery, as subtests in bubbles of their own. The plain tier leaves out the registry.
+// EachDiscovery runs a test once with each Discovery, as subtests in bubbles of their own. The test
+// must create its cluster with d.NewCluster or d.NewClusterWith. The plain tier leaves out the
+// registry.
 func EachDiscovery(t *testing.T, test func(t *testing.T, d Discovery)) {
 	t.Helper()
 	for _, d := range []Discovery{Gossip, Registry} {

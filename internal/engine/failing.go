@@ -51,6 +51,9 @@ import (
 //
 // The takeover comes late, or not at all, in these cases (docs/failures.md has the common ones):
 //
+//   - A load that hangs counts as a failure only when it times out. The peers' Gets can then keep
+//     failing for about two to three times LoadTimeout (TestPeersBypassHangingLoader,
+//     TestProcessWithFewPermitsThatHangIsPassedOver).
 //   - A call of a batch loader counts as one failure, and only if all its keys fail.
 //   - A process that owns fewer than five keys has to fail the same key repeatedly. If each load
 //     hangs, or each error is cached, five failures take up to five times LoadTimeout or ErrorTTL.

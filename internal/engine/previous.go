@@ -107,6 +107,11 @@ func (m *missPath) asksNextOwners(r *ring.Ring) bool {
 // With SetPeers, a process is taken off the list before it hands off its entries, so an unlisted
 // process may still have them. But it may also have been dropped for being slow or cut off. Only a
 // cache that cannot reload asks it; any other prefers a load.
+//
+// A process that starts after the leaving one was taken off the lists has never listed it, and so
+// cannot ask it. Its Gets then miss until the handoff delivers the entries. That can take seconds if
+// any cache is full, because a recipient can pause the whole handoff while it frees memory
+// (handoff/room.go).
 func (m *missPath) mayPeekAt(url string) bool {
 	view := m.cluster.Peers()
 	return (view.IsMember(url) || view.MayBeHandingOff(url) && !m.CanReload()) && m.cluster.Healthy(url)

@@ -25,8 +25,8 @@ import (
 //
 // At 500 writes a second, the relay sends about 40 rounds a second, and each other process receives
 // about 50 requests a second in all, instead of 500. TestIndependentCallersEarnFullRounds counts the
-// requests in clusters of up to 16 processes. docs/sizing.md estimates the relay's CPU time from
-// the number of requests that it sends.
+// requests in clusters of up to 16 processes. The estimates of the relay's CPU time in
+// docs/sizing.md are based on the number of requests that it sends.
 //
 // pacing.go decides when a round is sent, and relaypolicy.go has the caller's side.
 

@@ -277,7 +277,9 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Accept
 		r.Entry.epoch = p.call.epoch
 	}
 
-	// Store the pushed or stale entry, unless the key has a better one.
+	// Store the pushed or stale entry, unless the key has a better one. This compares expiry times,
+	// so if the origin changed without a Remove, an entry that a handoff delivers late can replace a
+	// newer value that expires sooner. Callers then see the old value again until it expires.
 	if s.hasLongerLivedEntryLocked(key, &r.Entry) {
 		return Needless, wakeUp{}
 	}

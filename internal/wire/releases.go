@@ -98,6 +98,9 @@ package wire
 // Releases up to v0.7.0 do not support StaleWait. If a key's owner or replica runs one of them, a Get
 // returns the expired value even if the origin works.
 //
+// If one of peercache's modules stays at v0.5.0 or earlier while the others are upgraded, go mod tidy
+// can fail with "does not contain package github.com/peercache/peercache/internal/testflag".
+//
 // A rollout from v0.6.0 or earlier has more temporary effects, which need no action. The command
 // "git show 2feefc25:docs/upgrading.md" prints a page that lists them.
 //
@@ -116,6 +119,7 @@ package wire
 //     Get and Set should omit it.
 //   - Calling Set after each miss gives a full cache a lower hit ratio than before. A loader or
 //     GetOrLoad avoids that.
+//   - At the limit on loads, background reloads no longer always yield to Gets.
 //
 // From v0.6.0 on:
 //   - The PostgreSQL follower keeps the order of its Tables, so later caches may load a changed key

@@ -157,7 +157,8 @@ func TestEachNamespaceHasItsOwnCluster(t *testing.T) {
 	}
 }
 
-// A job must not need the labels of the service's pods: the PodDisruptionBudget would select it, and then refuse every eviction.
+// A job must not need the labels of the service's pods, or the PodDisruptionBudget would select it.
+// Kubernetes can't compute maxUnavailable for a job's pod, so it would then refuse every eviction.
 func TestPolicyAdmitsJobsToPortForPeersByTheirOwnLabel(t *testing.T) {
 	job := labels.Set{"users-client": "true"}
 	if label := "`users-client: \"true\"`"; !strings.Contains(read(t, "../../../docs/jobs.md"), label) {

@@ -24,7 +24,8 @@
 //
 // In the published runs, which had TLS, each process made 10 Gets per second, and the whole cluster
 // made 10 Removes per second. Replacing a quarter of the processes at a time caused no failed
-// write, and at most 11 extra loads for 5,000 cached keys.
+// write, and at most 11 extra loads for 5,000 cached keys. With both 50 and 100 nodes, the loss of
+// a machine with ten processes made writes fail for 4–5 seconds.
 //
 // In the table, a phase lasts until 2 seconds after all nodes agree on the members. "Extra loads"
 // are loads of a value that was loaded before. "Requests" are writes to a process's outgoing

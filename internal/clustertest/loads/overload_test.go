@@ -111,7 +111,8 @@ func TestShortBurstOfLoadsIsQueued(t *testing.T) {
 	}
 }
 
-// An overloaded queue passes over its oldest loads, and tries the plain order again every few seconds.
+// An overloaded queue passes over its oldest loads, and tries the plain order again every few
+// seconds. The test checks when callers are refused, and that the origin stays busy meanwhile.
 //
 // A refusal can come before LoadTimeout in one rare case. An owner learns of a caller in another process a little late,
 // usually by 10 ms at most. If it sheds the load just then, that caller gets ErrOverloaded at once.

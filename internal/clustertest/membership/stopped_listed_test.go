@@ -8,7 +8,8 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-// docs/setpeers.md says this of followDNS, whose list changes only some time after a process has stopped.
+// This can happen with followDNS, the example in docs/setpeers.md, whose list may change only some
+// time after a process has stopped.
 func TestListedProcessThatLeavesHandsOffButFailsRemovesUntilItIsUnlisted(t *testing.T) {
 	clustertest.InBubble(t, func(t *testing.T) {
 		var origin clustertest.Origin

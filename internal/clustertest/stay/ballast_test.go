@@ -17,7 +17,7 @@ import (
 // millions of entries or a CPU limit, and are checked like all other values.
 
 const (
-	bytesPerSecond = 2_500_000 / 8 // the least that docs/limits.md asks for
+	bytesPerSecond = 2_500_000 / 8 // the least that one peer needs: see handoff's pushTimeout
 	packetBytes    = 16 << 10
 	ballastBytes   = 60_000 // few values cost little time, and larger ones would be fetched in another way
 )

@@ -2,11 +2,11 @@
 // leave. Stored values must stay in the cache, and removed values must stay removed. The package
 // has two random trials.
 //
-// TestValuesStayCachedAsProcessesComeAndGo checks that the cache loses nothing in ordinary events, as long as it has room.
-// (Package promises mostly checks that no value is wrong, which an empty cache would pass.) A seed
-// chooses gossip or a registry, and a schedule of joins, leaves, short partitions, pauses and slow
-// links. Some handoffs of entries take seconds, and some take minutes. Meanwhile all processes read
-// and write. The trial checks three rules:
+// TestValuesStayCachedAsProcessesComeAndGo checks that the cache loses nothing in ordinary events,
+// as long as it has room. (Package promises mostly checks that no value is wrong, which an empty
+// cache would pass.) A seed chooses gossip or a registry, and a schedule of joins, leaves, short
+// partitions, pauses and slow links. Some handoffs of entries take seconds, and some take minutes.
+// Meanwhile all processes read and write. The trial checks three rules:
 //
 //   - As long as there are only graceful joins and leaves, no read misses.
 //   - After the faults end, every acknowledged value is still there, unless it was replaced or
