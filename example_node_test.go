@@ -202,7 +202,7 @@ func ExampleNode_SetPeers_dns() {
 				err = node.SetPeers(peers...) // fails if DNS does not list this process
 			}
 			if err != nil && ctx.Err() == nil {
-				slog.Warn("the peers stay as they were", "err", err)
+				slog.Warn("keeping the previous peer list", "err", err)
 			}
 			select {
 			case <-ticker.C:

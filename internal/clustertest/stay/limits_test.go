@@ -15,7 +15,7 @@ var (
 	unlistedNewcomer = limit{"setpeers.md", "Until a new process has caught up and is on its peers' lists, " +
 		"it might not find a value that a peer holds."}
 	lateInvalidation  = limit{"failures.md", "an earlier removal of the key can arrive late and erase the new value."}
-	afterFirstMinute  = limit{"handoff.md", "After that minute, a Get of an entry that has not arrived is a miss."}
+	afterFirstMinute  = limit{"handoff.md", "if a caller asks for an entry that hasn't arrived yet, B treats it as a miss."}
 	unacceptedSet     = limit{"failures.md", "When neither process accepts the new value, `Set` still removes the old one."}
 	silentReceiver    = limit{"handoff.md", "gives up sooner if five seconds pass without a response from any recipient."}
 	leaverWithOldList = limit{"handoff.md", "In a leaving process, `Get` can report a miss for a session that exists"}
