@@ -77,8 +77,8 @@ linters:
 
   exclusions:
     generated: strict # excludes files with the header that the Go project defines for generated code
-    # An exclusion that matches nothing now could hide a later finding. Ignore these warnings when
-    # you lint only some packages (make PKG=...), because the exclusions are for other packages.
+    # An exclusion that matches nothing now could hide a later finding. If you lint only some
+    # packages (make PKG=...), ignore the warnings about exclusions that are meant for the others.
     warn-unused: true
     rules:
       - linters: [forbidigo] # elsewhere a panic reports misuse at construction, or is the purpose of a test

@@ -46,9 +46,9 @@ import (
 // a sync.Map, and a field that is tagged json:"-" and contains a pointer, map or interface.
 //
 // An exported field that is tagged json:"-" is still sent if it holds only booleans, numbers,
-// strings or times. To keep a secret from other processes, tag it both json:"-" and peercache:"-".
-// The second tag is not enough on its own, because it does not apply to a struct that is sent as
-// JSON, such as an unlisted type in an any (see [TypeOf]).
+// strings or times, even in slices or structs. To keep a secret from other processes, tag it both
+// json:"-" and peercache:"-". The second tag is not enough on its own, because an unlisted type
+// in an any can be sent as JSON, which ignores that tag (see [TypeOf]).
 //
 // # Marshal methods
 //

@@ -369,8 +369,8 @@ func ExampleNode_Run() {
 //	peercache status http://localhost:6060/debug/peercache/
 //
 // If a network plugin blocks new pods at first, they may start without the entries of the old ones.
-// When they find the old pods, they might also have to empty their caches, because of the removals
-// that they missed. To avoid both problems, sleep before calling Run. The readiness probe's
+// When they find the old pods, they might also have to empty their caches, in case they have
+// missed removals. To avoid both problems, sleep before calling Run. The readiness probe's
 // initialDelaySeconds does not help, because it delays only the probe.
 //
 // Keep the cache's ports outside a service mesh, or a new pod might start serving before it can reach the

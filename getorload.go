@@ -44,7 +44,8 @@ import (
 // context.
 //
 // load must pass its own context, rather than the request's, to [Changed] and to a nested Get or
-// GetOrLoad. Nested loads can deadlock without it.
+// GetOrLoad. Nested loads can deadlock without it. If you name the parameter ctx, as in the example
+// above, it shadows the request's ctx, so that you cannot pass the wrong one.
 //
 // Do not call GetOrLoad while holding a connection from a pool that any caller's function uses. The
 // waiting callers can exhaust the pool, so that the function gets no connection and they all time

@@ -31,8 +31,8 @@ import (
 // If DNS is slow, the process still joins in the background, as long as each lookup takes at most
 // 30 seconds. If round trips between the processes take 150 ms or more, they may log false warnings.
 //
-// A process accepts at most 4,096 new processes in 10 minutes, which is enough for 20 deploys of a
-// cluster of 200.
+// A node accepts at most 4,096 new members in 10 minutes, which is enough for 20 deploys of 200
+// processes.
 //
 // A DNS name among the seeds needs A or AAAA records. According to its documentation, Amazon ECS
 // with a bridge network offers only SRV records. There, use each host's address as a seed, with the

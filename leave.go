@@ -40,10 +40,10 @@ import "context"
 // Get asks the process that owns the key, and nothing is kept in memory. Set, Remove, RemovePrefix
 // and Clear [still reach all members], including members that joined later.
 //
-// That works only while one of this process's former peers is still a member. Once they have all
-// stopped, Remove can fail, or return nil without reaching new processes. If this process was the
-// last member, its caches keep working on their own, but they no longer receive Removes and so may
-// serve removed values.
+// For those last requests, at least one of the process's former peers must still be a member. Once
+// they have all stopped, Remove can fail, or return nil without reaching new processes. If this
+// process was the last member, its caches keep working on their own, but they no longer receive
+// Removes and so may serve removed values.
 //
 // Gossip's timers end within 2 seconds after Leave, and running loads end within
 // [Options].LoadTimeout. From then on, the node has no goroutines and no connections between calls.

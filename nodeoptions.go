@@ -73,8 +73,8 @@ type NodeOptions struct {
 	// manual says how often to do that, and gives steps with which no request fails. Default none.
 	//
 	// Rotation is needed because gossip's cipher, AES-GCM, is safe for only 2^32 messages per secret
-	// (NIST SP 800-38D). Each process sends about 8 messages a second, so a cluster of 200 reaches
-	// that limit in about a month, and a cluster of 15 in just over a year.
+	// (NIST SP 800-38D). In a stable cluster, each process sends about 8 messages a second. So 200
+	// processes reach that limit in about a month, and 15 processes in just over a year.
 	//
 	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
@@ -115,7 +115,7 @@ type NodeOptions struct {
 	//
 	// If the node has neither a Secret nor TLS, Insecure lets an outsider who reaches its URL, even
 	// through your public proxy, remove keys and clear caches. With SetPeers, that outsider can also
-	// read and change values, because the node cannot tell them from its peers.
+	// read and change values, because the node cannot tell outsiders from peers.
 	//
 	// Without a Secret, gossip is neither encrypted nor authenticated, even with TLS. See the
 	// [threat model] for what else an outsider can do.

@@ -117,8 +117,8 @@ type Stats struct {
 	Verified int64
 
 	// Mismatches counts the Verified entries that kept differing from the origin for 5 seconds plus
-	// Options.OriginLag. They are expected if you rely on the TTL alone and do not call Remove. See
-	// Options.VerifyEvery for the times when none are counted.
+	// Options.OriginLag. Mismatches are normal if you rely on the TTL alone and do not call Remove.
+	// See Options.VerifyEvery for the times when none are counted.
 	Mismatches int64
 
 	// Unstable counts the entries that could not be compared, because two loads of the key differed,

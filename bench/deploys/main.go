@@ -191,9 +191,9 @@
 //
 // These results of the published runs supplement docs/benchmarks.md.
 //
-//   - rolling, join, kill: The column "requested" had 46,628 entries for peercache and
-//     48,879 for groupcache in the rolling restart, and 4,786 and 5,091 after the join.
-//     After the kill, it had 5,635 (5,704 with a replica) and 9,369.
+//   - rolling, join, kill: For peercache, the column "requested" was 46,628 in the rolling
+//     restart, 4,786 after the join, and 5,635 after the kill (5,704 with a replica). For
+//     groupcache, it was 48,879, 5,091 and 9,369.
 //   - leave: When one of five processes left while no Gets ran, peercache reloaded none
 //     of 5,397 affected entries, and its p99 went from 3.2 ms to 3.0 (2–8). groupcache
 //     made 9,177 (6,262–9,178) extra loads for 9,925 entries. Its hit ratio fell to 86%,
@@ -230,8 +230,8 @@
 //     Memory use falls after the start: see "An idle process" in docs/footprint.md.
 //   - joins: In a cluster of 16, replacing one process cost a member with an empty
 //     cache 24 ms of CPU time, compared with 0.3 s for the member with the full cache.
-//     With the 0.125 cores that docs/sizing.md recommends, that member can keep up with
-//     one replacement every 2.4 seconds. The page rounds that up to 3.
+//     With the 0.125 cores that docs/sizing.md recommends, the full member can keep up
+//     with one replacement every 2.4 seconds, which the page rounds up to 3.
 //   - crawler: The rolling deploy caused at most one load of the 500 popular keys. A
 //     kill without replicas caused 119 (98–119 in three runs). With a replica, it caused
 //     17 (9–19) when the cluster was 15 seconds old, and none when it was 50 seconds

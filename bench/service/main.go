@@ -9,7 +9,7 @@
 //
 // A scene is a workload, a number of processes and a share of changes, and has a table for each rate. Each
 // store has processes of its own. The stores take turns: in each round, each answers the same
-// requests while the others wait. A slow period on the machine therefore affects them all equally.
+// requests while the others wait. A slow period on the machine therefore tends to affect them all.
 //
 // The program starts redis-server from PATH. If that is missing, it says so and leaves out
 // the stores that need it. CPU time, memory and the counts of system calls are measured on Linux only.
@@ -141,8 +141,8 @@
 //	redis      1.7                 0%                   5,188                    74 MiB
 //	otter      29                  71%                  0                        156 MiB
 //
-// In the fourth and fifth commands, peercache's memory can include up to 15 MiB per process that is
-// left over from starting the cluster: see the comment of NodeOptions.MaxBytes.
+// In the fourth and fifth commands, peercache's memory can include up to 15 MiB per process for the
+// tables that assign keys to processes, because old tables are left over from starting the cluster.
 //
 // In the sixth command, peercache added 75 µs per request, redis-csc 38 µs, and redis 136 µs.
 //

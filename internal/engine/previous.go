@@ -110,8 +110,8 @@ func (m *missPath) asksNextOwners(r *ring.Ring) bool {
 //
 // A process that starts after the leaving one was taken off the lists has never listed it, and so
 // cannot ask it. Its Gets then miss until the handoff delivers the entries. That can take seconds if
-// any cache is full, because a recipient can pause the whole handoff while it frees memory
-// (handoff/room.go).
+// any cache is full, because a recipient that is freeing memory holds up its incoming entries of
+// all caches (see handoff/room.go).
 func (m *missPath) mayPeekAt(url string) bool {
 	view := m.cluster.Peers()
 	return (view.IsMember(url) || view.MayBeHandingOff(url) && !m.CanReload()) && m.cluster.Healthy(url)

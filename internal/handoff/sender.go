@@ -40,8 +40,8 @@ const (
 	// of a request to one peer, and so 20 Mbit/s for maxLargePushes peers at once. A value over
 	// fullPushBytes must still arrive in one request. The need doubles if the cache loads its values
 	// and keys are invalidated during the transfer, because a peer may then ask for proof that the
-	// entries are current, and they are sent again with that proof. The page's table has the doubled
-	// figures.
+	// entries are current, and they are sent again with that proof. The page's figures for deploys
+	// and backups allow for that.
 	pushTimeout = 4 * time.Second
 )
 

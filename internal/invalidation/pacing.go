@@ -8,6 +8,7 @@ import (
 )
 
 // This file decides when the relay sends its rounds. The algorithm is frozen: see CONTRIBUTING.md.
+// A badly chosen delay can slow removals down, but cannot make them incorrect.
 //
 // The relay (relay.go) collects the invalidations of Set and Remove calls from all processes, and
 // sends them to the members in batches, called rounds. A round that waits for more calls saves

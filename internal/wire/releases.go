@@ -119,7 +119,8 @@ package wire
 //     Get and Set should omit it.
 //   - Calling Set after each miss gives a full cache a lower hit ratio than before. A loader or
 //     GetOrLoad avoids that.
-//   - At the limit on loads, background reloads no longer always yield to Gets.
+//   - At the limit on loads, background reloads can compete with Gets. MaxLoads should allow for
+//     both.
 //
 // From v0.6.0 on:
 //   - The PostgreSQL follower keeps the order of its Tables, so later caches may load a changed key

@@ -43,10 +43,10 @@ import (
 //
 //   - The publication has a column list that lacks part of the replica identity. If the table or
 //     one of its partitions has REPLICA IDENTITY FULL, even a list of all columns breaks updates.
-//   - From PostgreSQL 18 on, the identity includes a generated column that is not published. FULL
-//     includes every column, and publications omit generated columns by default. A VIRTUAL column
-//     cannot be published at all, and in those versions new generated columns are VIRTUAL unless
-//     you declare them STORED.
+//   - The identity includes an unpublished generated column, and the server runs PostgreSQL 18 or
+//     later. FULL includes every column, and publications omit generated columns by default. A
+//     VIRTUAL column cannot be published at all, and in those versions new generated columns are
+//     VIRTUAL unless you declare them STORED.
 //
 // The server needs wal_level=logical, and the user in config needs the REPLICATION attribute.
 // Create config with [pgx.ParseConfig]. It must lead to the primary server itself, not to a pooler.
