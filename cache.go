@@ -440,8 +440,11 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // time, Remove returns a [*PartialError].
 //
 // Every call costs a round trip to each process and waits for the slowest, so one call with many
-// keys is cheaper than many calls. However, if the loader computes one key from another, make two
-// calls: remove the source first, and then the computed key.
+// keys is cheaper than many calls.
+//
+// However, if the loader computes one key from another, make two calls: remove the source first,
+// and then the computed key. The order holds only if the first call returns nil. So pass a context
+// from [context.WithoutCancel], which lets that call wait, and repeat both calls after an error.
 //
 // A busy cluster sends its removals in batches, which can delay a call by up to 25 ms. If the
 // cluster has many writes, read about [the cost of writes] before you pass a short deadline.
@@ -455,7 +458,7 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 //
 // To remove keys without waiting, pass a canceled context. In a cluster, Remove then normally
 // returns a [*PartialError], which you can ignore. Other processes might serve the old values until
-// the removal reaches them.
+// the removal reaches them, and a later removal might reach them first.
 //
 // Do not call Remove while holding a lock that [Options].OnInvalidate takes. Remove would hang,
 // even past the deadline of ctx.

@@ -14,6 +14,9 @@ import (
 
 // If one key is computed from another, remove the source first, and wait for that call to return. Then remove the
 // computed key. Make two calls even if both keys are in the same cache.
+//
+// Remove does not wait once its context has ended, so do not let a request cancel the calls. If the first call fails,
+// a process can rebuild the computed value from the old source, so repeat both calls after an error.
 func ExampleCache_Remove_dependent() {
 	var node *peercache.Node // in a cluster, the node of this process
 	names := map[string]string{"1": "Ada"}
@@ -25,7 +28,7 @@ func ExampleCache_Remove_dependent() {
 	ctx := context.Background()
 	fmt.Println(pages.Get(ctx, "1"))
 	names["1"] = "Grace"
-	if err := removeUser(ctx, users, pages, "1"); err != nil {
+	if err := removeUserWithRetries(ctx, users, pages, "1"); err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println(pages.Get(ctx, "1"))
@@ -42,7 +45,24 @@ func newPages(users *peercache.Cache[string], opts *peercache.Options) *peercach
 }
 
 func removeUser(ctx context.Context, users, pages *peercache.Cache[string], id string) error {
+	ctx = context.WithoutCancel(ctx) // wait even if the request is canceled
 	source := users.Remove(ctx, id)  // remove the user first
 	derived := pages.Remove(ctx, id) // then the page, even after an error
 	return errors.Join(source, derived)
+}
+
+// removeUserWithRetries repeats removeUser until both removals succeed. It gives up after about 30 seconds, because one
+// unreachable process can make every attempt fail. The old page might then stay cached until it expires.
+func removeUserWithRetries(ctx context.Context, users, pages *peercache.Cache[string], id string) error {
+	deadline := time.Now().Add(30 * time.Second)
+	for {
+		err := removeUser(ctx, users, pages, id)
+		if err == nil || time.Now().After(deadline) {
+			return err
+		}
+		if errors.Is(err, peercache.ErrInvalidKey) || errors.Is(err, peercache.ErrClosed) {
+			return err // another attempt would fail too
+		}
+		time.Sleep(time.Second) // in a process that is cut off, Remove fails at once
+	}
 }

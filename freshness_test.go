@@ -12,6 +12,7 @@ import (
 
 	"github.com/peercache/peercache"
 	"github.com/peercache/peercache/cachetest"
+	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
 )
 
@@ -132,4 +133,152 @@ func stalePages(t *testing.T, how trial) (stale int) {
 		readers.Wait()
 	})
 	return stale
+}
+
+// A recipe removes a user and the page that is built from it.
+type recipe func(ctx context.Context, users, pages *peercache.Cache[string], id string) error
+
+// Remove does not wait if its context has ended. In a busy cluster, the second of two such calls can overtake the first:
+//
+//  1. The user's removal goes through the relay.
+//  2. The page's removal follows at once. It therefore looks like a worker's, and goes directly to each peer.
+//  3. The page's owner drops the page, and rebuilds it from the old user.
+//  4. The user's removal arrives, but the outdated page stays.
+func TestDependentRemovalsKeepOrderAfterRequestIsCanceled(t *testing.T) {
+	testtier.Slow(t)
+	testtier.Extra(t)
+	leavesOldPage := func(remove recipe) (isOld bool) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t)
+			const relay, writer, otherWriter = 0, 2, 3 // the relay is the member with the lowest URL
+			s.cluster.Delay(relay, 10*time.Millisecond)
+			canceled, cancel := context.WithCancel(t.Context())
+			cancel()
+			for i := range 40 { // makes the cluster busy
+				_ = s.users[otherWriter].Remove(canceled, fmt.Sprint("other", i))
+			}
+			time.Sleep(50 * time.Millisecond)
+
+			isOld = s.leavesOldPage(t, func() { _ = remove(canceled, s.users[writer], s.pages[writer], s.id) })
+		})
+		return isOld
+	}
+
+	if leavesOldPage(removeUser) {
+		t.Error("the old page stays after removeUser with a canceled context")
+	}
+	withoutWaiting := func(ctx context.Context, users, pages *peercache.Cache[string], id string) error {
+		return errors.Join(users.Remove(ctx, id), pages.Remove(ctx, id))
+	}
+	if !leavesOldPage(withoutWaiting) {
+		t.Error("two calls that do not wait leave no old page: the test proves nothing")
+	}
+}
+
+// After a PartialError, the page's removal can overtake the user's, and delivery in the background does not repair that:
+//
+//  1. A client removes the user through a member that cannot reach the page's owner.
+//  2. That member dies, so the client removes the page through another member, which does reach the owner.
+//  3. The owner rebuilds the page from the old user.
+//  4. The network heals, and the owner gets the user's removal in a sync. But the outdated page stays.
+func TestDependentRemovalsAreRepeatedAfterError(t *testing.T) {
+	testtier.Slow(t)
+	testtier.Extra(t)
+	leavesOldPage := func(remove recipe) (isOld bool, err error) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t)
+			const contact = 0 // the member that a client asks first
+			client := s.cluster.Dial(&peercache.NodeOptions{Secret: siteSecret})
+			killContact := func(peercache.Invalidation) { s.cluster.Kill(contact) } // runs between the two calls
+			users := peercache.New[string]("users", nil, &peercache.Options{Client: client, OnInvalidate: killContact})
+			pages := peercache.New[string]("pages", nil, &peercache.Options{Client: client})
+
+			s.firewall.Set(contact, siteOwner, clustertest.Reject)
+			setSyncsOfOwner := func(rule clustertest.Rule) {
+				for i := range s.cluster.Len() {
+					s.firewall.Set(siteOwner, i, rule)
+				}
+			}
+			setSyncsOfOwner(clustertest.Reject)
+			time.AfterFunc(2500*time.Millisecond, func() { setSyncsOfOwner(clustertest.Accept) })
+
+			isOld = s.leavesOldPage(t, func() { err = remove(t.Context(), users, pages, s.id) })
+		})
+		return isOld, err
+	}
+
+	if isOld, err := leavesOldPage(removeUserWithRetries); isOld || err != nil {
+		t.Errorf("with retries: the old page stays: %v, error: %v; want a new page and no error", isOld, err)
+	}
+	if isOld, err := leavesOldPage(removeUser); !isOld || !errors.Is(err, peercache.ErrPartial) {
+		t.Errorf("without retries: the old page stays: %v, error: %v; the test proves nothing", isOld, err)
+	}
+}
+
+// siteOwner is the node of a site that owns both the user and the page.
+const siteOwner = 1
+
+var siteSecret = []byte("members serve clients only with a secret")
+
+// A site is a cluster that has cached one user, and the page that is built from that user.
+type site struct {
+	cluster      *cachetest.Cluster
+	firewall     clustertest.Firewall
+	users, pages []*peercache.Cache[string] // by node
+	id           string                     // the key of the user and of the page
+	version      atomic.Int32               // the user's row in the database
+}
+
+func newSite(t *testing.T) *site {
+	t.Helper()
+	s := new(site)
+	// A cluster needs four members to use a relay.
+	s.cluster = cachetest.NewClusterWith(t, 4, func(i int, opts *peercache.NodeOptions) {
+		opts.Secret = siteSecret
+		s.firewall.Guard(i, opts)
+	})
+	s.cluster.Delay(cachetest.All, time.Millisecond)
+	s.users = cachetest.Caches(s.cluster, "users", peercache.TTL(time.Hour, func(context.Context, string) (string, error) {
+		return fmt.Sprint(s.version.Load()), nil
+	}), nil)
+	for i, users := range s.users {
+		s.pages = append(s.pages, newPages(users, &peercache.Options{Node: s.cluster.Node(i)}))
+	}
+	time.Sleep(2 * time.Minute) // until a load no longer asks the key's previous owners, which can hide a wrong order
+
+	owner := s.cluster.Node(siteOwner).Self().URL
+	for i := 0; s.id == ""; i++ {
+		if id := fmt.Sprint(i); s.users[0].Owner(id) == owner && s.pages[0].Owner(id) == owner {
+			s.id = id
+		}
+	}
+	if _, err := s.pages[siteOwner].Get(t.Context(), s.id); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// leavesOldPage changes the user, and calls remove while the owner keeps reading the page. It reports whether the owner
+// still serves the old page long after all removals have arrived.
+func (s *site) leavesOldPage(t *testing.T, remove func()) bool {
+	t.Helper()
+	users, pages := s.users[siteOwner], s.pages[siteOwner]
+	var calls sync.WaitGroup
+	s.version.Add(1)
+	calls.Go(remove)
+	for range 1000 {
+		_, _ = pages.Get(t.Context(), s.id)
+		time.Sleep(5 * time.Millisecond)
+	}
+	calls.Wait()
+	time.Sleep(15 * time.Second)
+
+	if user, err := users.Get(t.Context(), s.id); user != "1" || err != nil {
+		t.Fatalf("the user is %q, %v; want the new one", user, err)
+	}
+	page, err := pages.Get(t.Context(), s.id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return page != "<h1>1</h1>"
 }
