@@ -45,7 +45,10 @@ func ExampleNewKeyed_secretKey() {
 	key := sha256.Sum256([]byte(token))
 	user, err := sessions.GetOrLoad(ctx, key, func(ctx context.Context) (string, time.Duration, error) {
 		user, err := userByToken(ctx, token)
-		return user, time.Minute, err
+		if err != nil {
+			return "", 0, err
+		}
+		return user, time.Minute, nil
 	})
 	fmt.Println(user, err)
 	// Output: gopher <nil>

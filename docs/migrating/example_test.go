@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"net/http"
 	"time"
 
@@ -88,8 +89,11 @@ func Example_threeDeploys() {
 			ctx = context.WithoutCancel(ctx)
 			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			err := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
-			return errors.Join(err, old.Delete(ctx, id), users.Remove(ctx, id))
+			saveErr := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
+			if err := errors.Join(old.Delete(ctx, id), users.Remove(ctx, id)); err != nil {
+				log.Println(err) // don't report a committed write as failed
+			}
+			return saveErr
 		}
 		return read, write
 	}
@@ -100,8 +104,11 @@ func Example_threeDeploys() {
 			ctx = context.WithoutCancel(ctx) // a canceled write could commit after the removals
 			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			err := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
-			return errors.Join(err, old.Delete(ctx, id), users.Remove(ctx, id))
+			saveErr := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
+			if err := errors.Join(old.Delete(ctx, id), users.Remove(ctx, id)); err != nil {
+				log.Println(err) // don't report a committed write as failed
+			}
+			return saveErr
 		}
 		return read, write
 	}
