@@ -226,8 +226,10 @@ func ExampleNode_SetPeers_dns() {
 		<-node.Ready() // closed once SetPeers has succeeded
 		serve()
 	}()
-	followDNS(ctx, node, name, port)        // until ctx ends
-	err := node.Leave(context.Background()) // hand the cached entries to the peers
+	followDNS(ctx, node, name, port) // until ctx ends
+	leaveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
+	defer cancel()
+	err := node.Leave(leaveCtx) // hand the cached entries to the peers
 	fmt.Println(err)
 	// Output:
 	// true

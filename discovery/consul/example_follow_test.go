@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 	"github.com/peercache/peercache"
@@ -23,7 +24,9 @@ func ExampleFollow() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	err := consul.Follow(ctx, node, client, &consul.Options{Service: "shop-cache"}) // until ctx ends
-	if err := errors.Join(err, node.Leave(context.WithoutCancel(ctx))); err != nil {
+	leaveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
+	defer cancel()
+	if err := errors.Join(err, node.Leave(leaveCtx)); err != nil {
 		log.Print(err)
 	}
 }

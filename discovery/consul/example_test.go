@@ -44,7 +44,9 @@ func run(ctx context.Context, url string, secret []byte, config *api.Config) err
 	}()
 
 	err = consul.Follow(ctx, node, client, &consul.Options{Service: "shop-cache"}) // until ctx ends
-	return errors.Join(err, node.Leave(context.WithoutCancel(ctx)))
+	leaveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
+	defer cancel()
+	return errors.Join(err, node.Leave(leaveCtx))
 }
 
 func loadUser(_ context.Context, id string) (string, error) { return "user " + id, nil }

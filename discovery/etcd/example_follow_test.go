@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"github.com/peercache/peercache"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -23,7 +24,9 @@ func ExampleFollow() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	err := etcd.Follow(ctx, node, client, &etcd.Options{Prefix: "/shop/peercache/"}) // until ctx ends
-	if err := errors.Join(err, node.Leave(context.WithoutCancel(ctx))); err != nil {
+	leaveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
+	defer cancel()
+	if err := errors.Join(err, node.Leave(leaveCtx)); err != nil {
 		log.Print(err)
 	}
 }
