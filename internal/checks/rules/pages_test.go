@@ -180,6 +180,7 @@ var headlines = []struct{ readme, source, there string }{
 	{`run (\d+) processes with traffic`, "docs/benchmarks.md", `(?i)under load[^.]*? (\d+) real processes`},
 	{`(\d+) without traffic`, "docs/benchmarks.md#large-clusters", `^.*\| \| (\d+) \|`}, // the last row
 	{`(\d+) in a simulation`, "docs/benchmarks.md", `simulated up to (\d+)`},
+	{`With (\d+) processes, that can take most of a core`, "docs/sizing.md#cpu-time-for-writes", `\| (\d+) \| 0\.[5-9]`},
 
 	{`of (\d+) processes, in which (\d+)% of the requests`, benchLoads, `\| (16) processes[^|]* (1)% writes`},
 	{`\| peercache, with TLS \|` + cell, benchTimes, `16 processes, values fit into each process \|` + cell},
