@@ -58,6 +58,9 @@ import (
 // pointer, map or interface. The cache also uses the methods if a value cannot be serialized in any
 // other way, for example because it contains a cycle.
 //
+// If a type is sent with its Marshal methods, the cache checks a sample of the values, and logs a
+// warning if it finds that the methods lose or change a field.
+//
 // # What cannot be serialized
 //
 // New panics if the cache would have to serialize a function, a channel, or a map whose keys are
