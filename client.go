@@ -139,8 +139,9 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 //
 // The error is one of the following:
 //
-//   - A [*PartialError]. There is no need to retry: the member that got the call keeps delivering
-//     the removal, even after the client exits.
+//   - A [*PartialError]. You normally need not retry: the member that got the call keeps
+//     delivering the removal, even after the client exits. However, if a loader computes one key
+//     from another, repeat both removals, as described at [Cache.Remove].
 //   - "the removal is not confirmed": no member could be reached, or ctx ended. The removal may
 //     never have been sent, and the client does not try again later, so repeat the call or fail the
 //     job. The client can still be used.

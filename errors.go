@@ -140,10 +140,14 @@ func (e *PeerError) Unwrap() error { return e.Err }
 // including the caller's. The peers that the error names [may serve the old value] until the
 // message reaches them.
 //
-// You need not retry, because delivery continues in the background. See the manual for
-// [how to handle the error]. The process keeps resending up to 10,000 calls to a peer that does not
-// answer. It gives up after ten minutes, or after 2 seconds if it has itself left the cluster. A peer
-// that comes back later asks the other processes for what it has missed.
+// You normally need not retry, because delivery continues in the background. See the manual for
+// [how to handle the error]. However, if a loader computes one key from another, a peer can rebuild
+// the computed value from the old source. In that case, [repeat both removals], beginning with the
+// source.
+//
+// The process keeps resending up to 10,000 calls to a peer that does not answer. It gives up after
+// ten minutes, or after 2 seconds if it has itself left the cluster. A peer that comes back later
+// asks the other processes for what it has missed.
 //
 // A slow peer normally causes no error as long as it answers within about a second, although calls
 // take up to twice its response time. The exception is a call that has to open a connection, which
@@ -161,6 +165,7 @@ func (e *PeerError) Unwrap() error { return e.Err }
 //
 // [may serve the old value]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-9
 // [how to handle the error]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#if-remove-returns-an-error
+// [repeat both removals]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#caches-that-depend-on-caches
 type PartialError struct {
 	// Peers maps the URL of each peer that did not acknowledge to the reason. The map is never
 	// empty, and none of its errors is nil.
