@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"net"
 	"net/http"
@@ -187,6 +188,8 @@ func ExampleNode_SetPeers() {
 // For IPv6, change "ip4" to "ip6". Avoid "ip", which could list a process twice. Once a process's
 // address has been removed from DNS, its own calls of SetPeers fail, so it logs a warning and keeps
 // its last list.
+//
+// Keep the record's TTL under 5 seconds, so that every process lists a new one within 10 seconds.
 func ExampleNode_SetPeers_dns() {
 	// followDNS tells a node the addresses of a name as its peers, until ctx ends.
 	followDNS := func(ctx context.Context, node *peercache.Node, name, port string) {
@@ -218,19 +221,25 @@ func ExampleNode_SetPeers_dns() {
 		Insecure: true, // on a laptop; a service sets Secret
 	})
 	name := "localhost"
-	serve := func() {
+	server := &http.Server{Addr: "127.0.0.1:0", ReadHeaderTimeout: 5 * time.Second}
+	run := func() error {
+		go func() {
+			<-node.Ready() // closed once SetPeers has succeeded
+			log.Print(server.ListenAndServe())
+		}()
+		followDNS(ctx, node, name, port) // until ctx ends
+		leaveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
+		defer cancel()
+		err := node.Leave(leaveCtx) // hand the cached entries to the peers
+		return errors.Join(err, server.Shutdown(context.Background()))
+	}
+
+	go func() {
+		<-node.Ready()
 		fmt.Println(node.Peers()[0] == node.Self())
 		stop() // a service: at SIGTERM
-	}
-	go func() {
-		<-node.Ready() // closed once SetPeers has succeeded
-		serve()
 	}()
-	followDNS(ctx, node, name, port) // until ctx ends
-	leaveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
-	defer cancel()
-	err := node.Leave(leaveCtx) // hand the cached entries to the peers
-	fmt.Println(err)
+	fmt.Println(run())
 	// Output:
 	// true
 	// <nil>

@@ -2,6 +2,7 @@ package peercache_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"net/http"
@@ -44,13 +45,13 @@ func Example_sharedCache() {
 	// <nil>
 }
 
-// Each process of a service runs one node, and takes requests once that node is ready.
+// Each process of a service runs one node, and takes requests once that node is ready. Before it
+// exits, it waits for its open requests, because one of them may have written a row and not yet called Remove.
 func Example_joinACluster() {
-	serve := func(users *peercache.Cache[User]) {
+	newServer := func(users *peercache.Cache[User]) *http.Server {
 		mux := http.NewServeMux()
 		mux.Handle("GET /users/{id}", showUser(users))
-		server := &http.Server{Addr: ":8080", Handler: mux, ReadHeaderTimeout: 5 * time.Second}
-		log.Fatal(server.ListenAndServe())
+		return &http.Server{Addr: ":8080", Handler: mux, ReadHeaderTimeout: 5 * time.Second}
 	}
 	run := func(ctx context.Context, secret []byte) error {
 		node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{
@@ -61,13 +62,15 @@ func Example_joinACluster() {
 			return err
 		}
 		users := peercache.New("users", peercache.TTL(time.Minute, db.User), &peercache.Options{Node: node})
+		server := newServer(users) // your own *http.Server
 		go func() {
 			<-node.Ready() // take no requests while the node is still joining
-			serve(users)
+			log.Print(server.ListenAndServe())
 		}()
 
 		// Join the cluster. When ctx ends, hand over the entries and leave.
-		return node.Run(ctx, "users.internal")
+		err = node.Run(ctx, "users.internal")
+		return errors.Join(err, server.Shutdown(context.Background())) // let open requests finish
 	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

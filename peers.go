@@ -30,6 +30,11 @@ type Peer struct {
 // process's traffic before you take it off the list, because [an unlisted process] may serve
 // removed values.
 //
+// If a process keeps running after you take it off the others' lists, keep calling its SetPeers,
+// with the current members and the process itself. A Remove that reaches it also waits for every
+// process on its list. If one of those hangs or has vanished, Removes fail until the unlisted
+// process stops or gets a new list.
+//
 // Two setups need Join instead:
 //
 //   - A restart passes the listening socket from the old process to the new one. With SetPeers,
