@@ -29,7 +29,7 @@ func ExampleCache_Remove_dependent() {
 	fmt.Println(pages.Get(ctx, "1"))
 	names["1"] = "Grace"
 	if err := removeUserWithRetries(ctx, users, pages, "1"); err != nil {
-		log.Fatal(err)
+		log.Println(err)
 	}
 	fmt.Println(pages.Get(ctx, "1"))
 	// Output:

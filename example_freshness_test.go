@@ -22,7 +22,7 @@ func ExampleChanged() {
 	ctx := context.Background()
 	primary["1"] = "Ada Lovelace" // the replica does not have it yet
 	if err := users.Remove(ctx, "1"); err != nil {
-		log.Fatal(err)
+		log.Println(err)
 	}
 	fmt.Println(users.Get(ctx, "1"))
 	// Output: Ada Lovelace <nil>

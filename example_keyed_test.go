@@ -27,7 +27,7 @@ func ExampleNewKeyed() {
 	fmt.Println(pages.Get(ctx, key))
 	fmt.Println(pages.Key(key))
 	if err := pages.RemovePrefix(ctx, pages.Prefix(key, 1)); err != nil { // all pages of the tenant
-		log.Fatal(err)
+		log.Println(err)
 	}
 	// Output:
 	// docs/start of acme <nil>

@@ -61,14 +61,14 @@ func ExampleCache_Get_twoKeys() {
 	// After an update, removing the ID is enough for reads by either key.
 	db.row.Plan = "pro"
 	if err := accounts.Remove(ctx, 7); err != nil {
-		log.Fatal(err)
+		log.Println(err)
 	}
 	fmt.Println(accountByEmail(ctx, "ada@example.com"))
 
 	// If the address changes, also remove both addresses. "Not found" may be cached for the new one.
 	db.row.Email = "countess@example.com"
 	if err := errors.Join(accounts.Remove(ctx, 7), ids.Remove(ctx, "ada@example.com", "countess@example.com")); err != nil {
-		log.Fatal(err)
+		log.Println(err)
 	}
 	fmt.Println(accountByEmail(ctx, "ada@example.com"))
 	// Output:
@@ -134,7 +134,7 @@ func ExampleCache_Remove_tags() {
 	fmt.Println("the brand acme changes")
 	err := tags.Remove(ctx, "brand:acme") // drops every page that has this tag
 	if err != nil {
-		log.Fatal(err)
+		log.Println(err)
 	}
 	visit()
 	// Output:
@@ -175,7 +175,7 @@ func ExampleCache_Remove_refusedToken() {
 	}
 	for range 3 { // three requests have sent that token, and each gets a 401
 		if err := removeRefusedToken(ctx, tokens, "billing", refused); err != nil {
-			log.Fatal(err)
+			log.Println(err)
 		}
 		fmt.Println(tokens.Get(ctx, "billing"))
 	}

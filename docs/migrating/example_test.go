@@ -89,8 +89,11 @@ func Example_threeDeploys() {
 			ctx = context.WithoutCancel(ctx)
 			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			saveErr := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
-			if err := errors.Join(old.Delete(ctx, id), users.Remove(ctx, id)); err != nil {
+			saveErr := db.Save(writeCtx, id, user) // even if Save fails, remove the key
+
+			oldCtx, cancelOld := context.WithTimeout(ctx, 2*time.Second) // old.Delete might hang
+			defer cancelOld()
+			if err := errors.Join(old.Delete(oldCtx, id), users.Remove(ctx, id)); err != nil {
 				log.Println(err) // don't report a committed write as failed
 			}
 			return saveErr
@@ -104,8 +107,11 @@ func Example_threeDeploys() {
 			ctx = context.WithoutCancel(ctx) // a canceled write could commit after the removals
 			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			saveErr := db.Save(writeCtx, id, user) // even if Save fails, the next line removes the key
-			if err := errors.Join(old.Delete(ctx, id), users.Remove(ctx, id)); err != nil {
+			saveErr := db.Save(writeCtx, id, user) // even if Save fails, remove the key
+
+			oldCtx, cancelOld := context.WithTimeout(ctx, 2*time.Second) // old.Delete might hang
+			defer cancelOld()
+			if err := errors.Join(old.Delete(oldCtx, id), users.Remove(ctx, id)); err != nil {
 				log.Println(err) // don't report a committed write as failed
 			}
 			return saveErr
