@@ -431,6 +431,10 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // commit could cache the old value again. In particular, do not call it in an ORM hook such as
 // GORM's AfterSave, which runs before the commit.
 //
+// If you change the origin without a Remove, the old value can come back even after the new one was
+// loaded. For example, when a key moves to a new owner, the previous owner's entry can arrive late
+// and replace the newer value. Callers then get the old value until it expires.
+//
 // Call Remove even if the write returned an error, because the origin may have committed it. Run
 // the write on a context from [context.WithoutCancel], with its own timeout, because a canceled
 // write may return at once and then commit after the Remove.
@@ -438,6 +442,14 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // When Remove returns nil, no member of the cluster serves the old values. See [promise 7] of the
 // guarantees for the exact rule and its limits. If some processes do not acknowledge the removal in
 // time, Remove returns a [*PartialError].
+//
+// Remove normally skips [a new process whose port is blocked], because that process asks its peers
+// not to wait for it. But in these cases, Remove fails until you open the port or stop the process:
+//
+//   - The new process cannot reach one of the members.
+//   - Some members can reach the new process, but others cannot.
+//   - No member answered the new process in its first second, or later for about 10 seconds.
+//   - The process that calls Remove has left the cluster, and so have all the other members.
 //
 // Every call costs a round trip to each process and waits for the slowest, so one call with many
 // keys is cheaper than many calls.
@@ -464,6 +476,7 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // even past the deadline of ctx.
 //
 // [promise 7]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
+// [a new process whose port is blocked]: https://github.com/peercache/peercache/blob/main/docs/failures.md#when-peers-cannot-reach-a-new-process
 // [the cost of writes]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#write-rate
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	return c.addKeyTypeError(c.remove(ctx, keys), keys, "")

@@ -177,6 +177,13 @@ type Options struct {
 	// removals drop a cached error. The error of a failed batch is cached for all its keys, even if
 	// a single malformed key caused it.
 	//
+	// When an outage of the origin begins, the loads of a cache with few keys can double at first,
+	// despite ErrorTTL, because owners ask their peers to load the failing keys.
+	//
+	// With or without ErrorTTL, a key that fails just before a successful load is taken to be a bad
+	// key. For about a minute, its failures do not count toward the five that make an owner ask its
+	// peers for help. In a cache with an ErrorTTL, the owner also keeps loading such a key itself.
+	//
 	// ErrOverloaded and panics are never cached. ErrorTTL does not apply to a key that has a stale
 	// value (see StaleFor), because callers get that value instead.
 	//
@@ -248,11 +255,16 @@ type Options struct {
 	//
 	// If the origin changes without a Remove, the owner may load the new value while copies still
 	// hold the old one. If CopyTTL is 0, a background check keeps a constantly read copy from
-	// lagging behind the owner by more than 13 seconds. A rarely read copy can lag for longer. So
-	// can a large one, because the check compares only the length and the first 64 KiB.
+	// lagging behind the owner by more than 13 seconds. A rarely read copy can lag for longer,
+	// because only a Get starts the check. The old copy is then served for at most 8 more seconds.
+	// A large copy can lag beyond these limits, because the check compares only the length and the
+	// first 64 KiB.
 	//
 	// CopyTTL also limits how long a process keeps a value that it had to load itself because no
 	// owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is negative.
+	// However, the process that is next in line to own the key keeps such a value for its whole TTL.
+	// In a cluster of two, that is always the process that loads it.
+	//
 	// CopyTTL does not apply to the entries that a process holds as a replica (see Replicas).
 	//
 	// If the last process of a cluster keeps running after [Node.Leave], it caches values for at
@@ -274,6 +286,9 @@ type Options struct {
 	// once a minute. Even a 403 from the origin counts as a failed reload, so an old value outlasts
 	// a revoked permission unless that error is listed in NotFound. If reloads fail or are slow, a
 	// process may see the reloaded value or "not found" up to two seconds late.
+	//
+	// If loads have to queue (see MaxLoads), background reloads give way to loads that callers are
+	// waiting for. The reloads still get some turns, so they always make progress.
 	//
 	// The pauses between retries grow from 100 ms to 5 seconds. A process that fetches a stale value
 	// from the key's owner keeps its local copy for at most a second.
@@ -301,6 +316,9 @@ type Options struct {
 	// Get returns the expired value even if the origin is healthy. If a request makes several Gets,
 	// their waits add up, and can use all of the request's time except the last 50 ms. To keep more
 	// time for other work, give the Gets a shorter deadline than the request's.
+	//
+	// Concurrent Gets can share one request to the key's owner. If one of them has a short deadline,
+	// the others can then get the expired value too, even though they could have waited longer.
 	//
 	// After a failed or slow reload, Gets may return expired values at once for about half a
 	// minute. In a busy service, an outage therefore delays only the first few Gets.
@@ -402,6 +420,9 @@ type Options struct {
 	// If a cache with replicas is over three-quarters full, wait two seconds after a new process
 	// joins before you stop an old one. Otherwise the deploy can lose a few percent of the entries.
 	//
+	// If a replica pauses for 300 ms or falls far behind, the owner sends it entries again. If the
+	// cache was filling quickly, that can be nearly every entry, and the traffic can last minutes.
+	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
 	Replicas int
@@ -409,6 +430,10 @@ type Options struct {
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process.
 	// Further loads wait in [a queue]. Set it to what the origin can handle from one process.
 	// Default 256. A negative number means no limit. To share a limit among caches, see [Limiter].
+	//
+	// The queue holds 65,536 keys. A long key counts once for each KiB of its length, rounded up,
+	// and one GetMany counts as at most 16,384 keys. When the queue is full, the cache makes room by
+	// refusing loads that are already waiting, normally the oldest. Their callers get ErrOverloaded.
 	//
 	// The values of running loads do not count against MaxBytes, so choose a small limit if values
 	// are 100 KiB or larger.
