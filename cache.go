@@ -23,8 +23,10 @@
 //		return err
 //	}
 //	users := peercache.New("users", loadUser, &peercache.Options{Node: node})
-//	go serve(users)
-//	return node.Run(ctx, "users.internal:7946") // until ctx ends
+//	server := newServer(users) // your own *http.Server
+//	go serveWhenReady(server, node.Ready())
+//	err = node.Run(ctx, "users.internal:7946") // until ctx ends
+//	return errors.Join(err, server.Shutdown(context.Background()))
 //
 // The processes that share their caches form a cluster. A process's peers are the other processes,
 // and a member is a process that the cluster currently counts as part of it. See the [manual] for
@@ -466,7 +468,8 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 //
 // ctx does not cancel the removal. Even if ctx has already ended, Remove drops the keys in this
 // process and sends the removal to the others, so a request that is canceled just after its commit
-// does not lose its Remove.
+// does not lose its Remove. The exception is a process that exits before it has sent the removal. To
+// rule that out, pass a context from [context.WithoutCancel].
 //
 // To remove keys without waiting, pass a canceled context. In a cluster, Remove then normally
 // returns a [*PartialError], which you can ignore. Other processes might serve the old values until

@@ -225,7 +225,9 @@ func ExampleNode_SetPeers_dns() {
 	run := func() error {
 		go func() {
 			<-node.Ready() // closed once SetPeers has succeeded
-			log.Print(server.ListenAndServe())
+			if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
+				log.Fatal(err)
+			}
 		}()
 		followDNS(ctx, node, name, port) // until ctx ends
 		leaveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)

@@ -65,7 +65,9 @@ func Example_joinACluster() {
 		server := newServer(users) // your own *http.Server
 		go func() {
 			<-node.Ready() // take no requests while the node is still joining
-			log.Print(server.ListenAndServe())
+			if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
+				log.Fatal(err)
+			}
 		}()
 
 		// Join the cluster. When ctx ends, hand over the entries and leave.

@@ -404,7 +404,7 @@ func ExampleCache_Remove() {
 		writeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		defer cancel()
 		writeErr := update(writeCtx, id, name)
-		if err := names.Remove(ctx, id); err != nil { // even after a failed write
+		if err := names.Remove(context.WithoutCancel(ctx), id); err != nil { // even after a failed write
 			log.Println(err) // a *PartialError names the peers that may serve the old value
 		}
 		return writeErr

@@ -67,8 +67,9 @@ func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.
 //
 // The library handles no signals, so your program must end ctx when it receives SIGTERM.
 //
-// The node answers peers until Run returns, so keep the database that your loaders use open until
-// then. If you mount [Node.Handler], see there for when to start and stop your server.
+// The node answers peers until Run returns. Run does not wait for your service's own requests, so let
+// those finish afterwards, and only then close the database that your loaders use. If you mount
+// [Node.Handler], see there for when to start and stop your server.
 //
 // Run returns nil once the node has left, even if ctx ended while the node was still joining, or if
 // another goroutine called Leave. If Join fails, Run returns that error at once. If leaving takes

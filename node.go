@@ -27,8 +27,10 @@ import (
 //		return err
 //	}
 //	users := peercache.New("users", loadUser, &peercache.Options{Node: node})
-//	go serve(users)
-//	return node.Run(ctx, "users.internal:7946") // until ctx ends
+//	server := newServer(users) // your own *http.Server
+//	go serveWhenReady(server, node.Ready())
+//	err = node.Run(ctx, "users.internal:7946") // until ctx ends
+//	return errors.Join(err, server.Shutdown(context.Background()))
 //
 // A node finds its peers by gossip, with [Node.Run] or [Node.Join], or gets a list of them from
 // [Node.SetPeers]. It answers their requests on its own server, if [NodeOptions].Serve is set, or
