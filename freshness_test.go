@@ -158,6 +158,7 @@ func TestDependentRemovalsKeepOrderAfterRequestIsCanceled(t *testing.T) {
 				_ = s.users[otherWriter].Remove(canceled, fmt.Sprint("other", i))
 			}
 			time.Sleep(50 * time.Millisecond)
+			s.blockSyncsOfOwner(200 * time.Millisecond)
 
 			isOld = s.leavesOldPage(t, func() { _ = remove(canceled, s.users[writer], s.pages[writer], s.id) })
 		})
@@ -194,13 +195,7 @@ func TestDependentRemovalsAreRepeatedAfterError(t *testing.T) {
 			pages := peercache.New[string]("pages", nil, &peercache.Options{Client: client})
 
 			s.firewall.Set(contact, siteOwner, clustertest.Reject)
-			setSyncsOfOwner := func(rule clustertest.Rule) {
-				for i := range s.cluster.Len() {
-					s.firewall.Set(siteOwner, i, rule)
-				}
-			}
-			setSyncsOfOwner(clustertest.Reject)
-			time.AfterFunc(2500*time.Millisecond, func() { setSyncsOfOwner(clustertest.Accept) })
+			s.blockSyncsOfOwner(2500 * time.Millisecond)
 
 			isOld = s.leavesOldPage(t, func() { err = remove(t.Context(), users, pages, s.id) })
 		})
@@ -256,6 +251,18 @@ func newSite(t *testing.T) *site {
 		t.Fatal(err)
 	}
 	return s
+}
+
+// blockSyncsOfOwner keeps the owner from contacting its peers for d. A sync, which comes at a random time, could
+// otherwise bring the owner the user's removal early, and so hide a wrong order.
+func (s *site) blockSyncsOfOwner(d time.Duration) {
+	set := func(rule clustertest.Rule) {
+		for i := range s.cluster.Len() {
+			s.firewall.Set(siteOwner, i, rule)
+		}
+	}
+	set(clustertest.Reject)
+	time.AfterFunc(d, func() { set(clustertest.Accept) })
 }
 
 // leavesOldPage changes the user, and calls remove while the owner keeps reading the page. It reports whether the owner
