@@ -450,7 +450,8 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 //
 //   - The new process cannot reach one of the members.
 //   - Some members can reach the new process, but others cannot.
-//   - No member answered the new process in its first second, or later for about 10 seconds.
+//   - The new process got no answer from any member in its first second.
+//   - The new process later lost contact with all members for about 10 seconds.
 //   - The process that calls Remove has left the cluster, and so have all the other members.
 //
 // Every call costs a round trip to each process and waits for the slowest, so one call with many

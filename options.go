@@ -181,8 +181,8 @@ type Options struct {
 	// despite ErrorTTL, because owners ask their peers to load the failing keys.
 	//
 	// With or without ErrorTTL, a key that fails just before a successful load is taken to be a bad
-	// key. For about a minute, its failures do not count toward the five that make an owner ask its
-	// peers for help. In a cache with an ErrorTTL, the owner also keeps loading such a key itself.
+	// key. For about a minute, its failures do not count as a sign that the owner's loader is
+	// broken. In a cache with an ErrorTTL, the owner also keeps loading such a key itself.
 	//
 	// ErrOverloaded and panics are never cached. ErrorTTL does not apply to a key that has a stale
 	// value (see StaleFor), because callers get that value instead.

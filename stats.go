@@ -329,17 +329,17 @@ type NodeStats struct {
 	// is not cut off. See the guarantees for [what the process does] meanwhile.
 	//
 	// A process is cut off only if it has lost at least two peers. Peers that shut down gracefully
-	// do not count, and neither do peers that had already been dead for ten minutes. So a service
-	// that you scale down to one process caches as usual.
+	// do not count, so a service that you scale down to one process caches as usual. Nor does a peer
+	// count if it is known to have crashed, or if it had already been gone for ten minutes.
 	//
 	// While it is cut off, a process distrusts values and cached errors that are older than 10
 	// seconds, and any value that a loader computed from such a value. A cache without a loader
 	// reports those values as missing, but does not delete them. Once the process has caught up with
 	// one of the peers that it lost, it serves them again, unless they were removed in the meantime.
 	//
-	// If a new process joins during the cut-off, it takes over some keys. This process hands it the
-	// distrusted values of those keys only if it catches up within five seconds of that join.
-	// Otherwise, a cache without a loader can lose those values for good.
+	// If a new process joins during the cut-off, it takes over some keys. This process can hand
+	// over their distrusted values only after it has caught up. If that takes more than five seconds
+	// from the join, a cache without a loader can lose those values for good.
 	//
 	// [what the process does]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
 	CutOff time.Duration
