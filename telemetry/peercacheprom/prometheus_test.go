@@ -155,7 +155,8 @@ func startPrometheus(t *testing.T, program string, clusters ...[]string) server 
 	for i, targets := range clusters {
 		jobs = append(jobs, fmt.Sprintf(`{"job_name": "cluster%d", "static_configs": [{"targets": ["%s"]}]}`, i, strings.Join(targets, `", "`)))
 	}
-	config := fmt.Sprintf(`{"global": {"scrape_interval": "200ms", "scrape_timeout": "200ms", "evaluation_interval": "200ms"}, "rule_files": ["alerts.yml"],
+	// A scrape must end within its interval. On a busy machine, and with the race detector, 200 ms is not enough.
+	config := fmt.Sprintf(`{"global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "200ms"}, "rule_files": ["alerts.yml"],
 		"scrape_configs": [%s]}`, strings.Join(jobs, ", "))
 	for name, text := range map[string]string{"alerts.yml": alerts, "prometheus.yml": config} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
