@@ -80,13 +80,16 @@ func TestStarvedProcessesGossipMoreSlowly(t *testing.T) {
 					stop()
 					time.Sleep(starvedTime + time.Second)
 				}
+				// All processes started at the same instant, so their tickers fire together. Count from
+				// between two ticks, or the ticks at both ends of the second would race with the count.
+				time.Sleep(gossipInterval / 2)
 				before := network.traffic().packets
 				for _, g := range all {
 					g.setState(tt.state)
 				}
 				time.Sleep(time.Second)
 				sent := (network.traffic().packets - before) / int64(tt.members)
-				if isSlower := sent <= rounds*starvedGossipNodes+probes+1; isSlower != tt.isSlower {
+				if isSlower := sent <= rounds*starvedGossipNodes+probes; isSlower != tt.isSlower {
 					t.Errorf("a process has sent %d packets in a second; want it to be slower: %t", sent, tt.isSlower)
 				}
 				time.Sleep(settled)
