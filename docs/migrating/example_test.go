@@ -81,7 +81,7 @@ func Example_threeDeploys() {
 		writer func(ctx context.Context, id string, user User) error
 	)
 	old := oldCache{}
-	step1 := func() (reader, writer) {
+	step1 := func() (*peercache.Cache[User], reader, writer) {
 		users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
 		users.Resize(-1) // store nothing
 		read := old.User
@@ -98,30 +98,17 @@ func Example_threeDeploys() {
 			}
 			return saveErr
 		}
-		return read, write
+		return users, read, write
 	}
-	step2 := func() (reader, writer) {
-		users := peercache.New("users", peercache.TTL(time.Hour, db.User), &peercache.Options{Node: node})
-		read := users.Get
-		write := func(ctx context.Context, id string, user User) error {
-			ctx = context.WithoutCancel(ctx) // a canceled write could commit after the removals
-			writeCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
-			defer cancel()
-			saveErr := db.Save(writeCtx, id, user) // even if Save fails, remove the key
-
-			oldCtx, cancelOld := context.WithTimeout(ctx, 2*time.Second) // old.Delete might hang
-			defer cancelOld()
-			if err := errors.Join(old.Delete(oldCtx, id), users.Remove(ctx, id)); err != nil {
-				log.Println(err) // don't report a committed write as failed
-			}
-			return saveErr
-		}
-		return read, write
+	step2 := func() (reader, writer) { // writes as step 1 does, but reads from the new cache
+		users, _, write := step1()
+		users.Resize(0) // the default limit, as if step 1 had not called Resize
+		return users.Get, write
 	}
 
 	ctx := context.Background()
 	defer db.Update("42", db["42"])
-	read1, _ := step1()
+	_, read1, _ := step1()
 	read2, write2 := step2()
 	fmt.Println(read1(ctx, "42"))
 	fmt.Println(read2(ctx, "42"))
