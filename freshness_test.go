@@ -138,10 +138,13 @@ func stalePages(t *testing.T, how trial) (stale int) {
 // A recipe removes a user and the page that is built from it.
 type recipe func(ctx context.Context, users, pages *peercache.Cache[string], id string) error
 
-// Remove does not wait if its context has ended. In a busy cluster, the second of two such calls can overtake the first:
+// Remove does not wait if its context has ended. In a busy cluster, the second of
+// two such calls can overtake the first:
 //
-//  1. The user's removal goes through the relay.
-//  2. The page's removal follows at once. It therefore looks like a worker's, and goes directly to each peer.
+//  1. The user's removal goes through the relay, the member that sends removals on in batches.
+//  2. The page's removal begins as soon as the first call returns. The process takes that timing
+//     for a loop that removes one key after another, which the relay would slow down. So it sends
+//     this removal directly to each peer (see internal/invalidation/relaypolicy.go).
 //  3. The page's owner drops the page, and rebuilds it from the old user.
 //  4. The user's removal arrives, but the outdated page stays.
 func TestDependentRemovalsKeepOrderAfterRequestIsCanceled(t *testing.T) {
