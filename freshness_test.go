@@ -141,8 +141,8 @@ type recipe func(ctx context.Context, users, pages *peercache.Cache[string], id 
 // Remove does not wait if its context has ended. In a busy cluster, the second of
 // two such calls can overtake the first:
 //
-//  1. The user's removal goes through the relay, the member that sends removals on in batches.
-//  2. The page's removal begins as soon as the first call returns. The process takes that timing
+//  1. The user's removal goes through the relay, the member that forwards removals in batches.
+//  2. The page's removal begins as soon as the first call returns. The process mistakes this
 //     for a loop that removes one key after another, which the relay would slow down. So it sends
 //     this removal directly to each peer (see internal/invalidation/relaypolicy.go).
 //  3. The page's owner drops the page, and rebuilds it from the old user.
