@@ -73,7 +73,7 @@ package wire
 //   - a defined order for SyncResponse.start: the process that invalidated most recently comes
 //     first. Earlier releases sort the list by boot ID, both when they send and when they receive it.
 //
-// This code added:
+// v0.14.0 added:
 //   - Peek.min_versions. It ignores Peek.applied in the requests in which v0.13.0 may have merged
 //     the tombstones of several keys.
 //
