@@ -20,10 +20,15 @@ import (
 // it waits for the members that it knew from the start.
 //
 // A caller that is joining or has left (a non-member) may have a list that is entirely out of date.
-// It therefore needs an acknowledgement from at least one member, and then waits only for the
-// members that the acknowledgements name. If all the peers that it waits for have left, and no
-// member has acknowledged, the call fails. It must not succeed, because the last member to leave
-// keeps its entries, and may still serve the old value.
+// It therefore waits for all its peers until a member acknowledges, and from then on only for the
+// members that the acknowledgements name. If no member acknowledges, there are two outcomes:
+//
+//   - Some peer has left without acknowledging, or has not answered in time. The call fails,
+//     because the last member to leave keeps its entries, and may still serve the old value.
+//   - Nobody is left to wait for: the caller knew no peers, or all those that are alive have
+//     acknowledged as non-members. [Protocol.ResultWithoutAcks] then decides, and normally returns
+//     nil, even if there are members that the call never heard of. That can happen when a whole
+//     cluster restarts, and is an exception to promise 8 in docs/guarantees.md.
 
 // maxReferred limits the peers that this process contacts only because acknowledgements name them,
 // so that a faulty peer cannot cause an unbounded number of requests. It applies both to the peers
@@ -262,8 +267,9 @@ func (a *acks) hasReachedMember() bool {
 	return a.hasMemberAck
 }
 
-// result returns nil if the call has succeeded, and otherwise an [*UnacknowledgedError] with the
-// peers that it is missing. A peer for which no attempt has failed yet is listed with defaultErr.
+// result returns an [*UnacknowledgedError] with the peers that the call is missing, or nil if it
+// misses none. A peer for which no attempt has failed yet is listed with defaultErr. A nil result
+// does not imply that a member has acknowledged; see hasReachedMember.
 func (a *acks) result(defaultErr error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -111,8 +111,9 @@ type Member struct {
 	Weight int    // relative share of the keys, from 1 to 100
 	Boot   uint64 // boot ID: a random number that is new at each start
 
-	// Token is a random number that only gossip distributes, so a peer that presents it proves that
-	// it takes part in gossip. It is 0 without gossip.
+	// Token is a random number with which a peer proves that it is no stranger. Peers learn it from
+	// gossip, or from the answer to a Members request, which is how a process that has left gossip
+	// reaches new members. It is 0 without gossip.
 	Token uint64
 
 	State State

@@ -21,8 +21,9 @@ import (
 // have their own timeouts and circuit breakers.
 
 const (
-	// probeInterval is the time between two probes by one member. It is a quarter of the suspicion
-	// timeout, so that a suspect is probed four more times before it is declared dead.
+	// probeInterval is the time between two probes by one member. It is a quarter of the shortest
+	// suspicion timeout, so that a suspect is probed about four more times before it is declared
+	// dead. The timeout is longer with over ten members, or if nobody confirms the suspicion.
 	probeInterval = 500 * time.Millisecond
 
 	// probeTimeout is how long a probe waits for its answer. It must be at most 0.4 times
@@ -74,11 +75,12 @@ const (
 	// A member that was only cut off can refute its death in that time, without joining again.
 	gossipToTheDead = time.Minute
 
-	// packetBytes is the largest UDP payload, the same as memberlist's default. With the UDP and IP
-	// headers, such a packet has 1,428 bytes, or 1,448 with IPv6. That fits Ethernet and VXLAN, but is
-	// fragmented in a tunnel with a smaller MTU, such as WireGuard's 1,420. Packets are that full only
-	// while many members change. If their fragments are dropped, other packets and the full exchange
-	// bring the news.
+	// packetBytes limits the UDP payload, and is the same as memberlist's default. memberlist adds a
+	// checksum afterwards, so a payload can have 1,405 bytes. With the UDP and IP headers, such a
+	// packet has 1,433 bytes, or 1,453 with IPv6. That fits Ethernet, and VXLAN if the packet uses
+	// IPv4, but is fragmented in a tunnel with a smaller MTU, such as WireGuard's 1,420. Packets are
+	// that full only while many members change. If their fragments are dropped, other packets and the
+	// full exchange bring the news.
 	packetBytes = 1400
 )
 

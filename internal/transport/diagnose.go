@@ -21,8 +21,8 @@ import (
 // cause and appends a "fix", a sentence that does.
 //
 // Several fixes concern the upgrade, the HTTP request that turns a connection into a long-lived one
-// for many requests. If it is refused, the error wraps errPost, and each request is then sent as a
-// separate POST.
+// for many requests. If it is refused, a process with a secret or TLS cannot reach that peer. In a
+// process with neither, the error wraps errPost, and each request is then sent as a separate POST.
 
 // errRoundTripper means that the upgrade failed because this process's own RoundTripper cannot
 // upgrade connections.
