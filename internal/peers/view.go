@@ -9,12 +9,30 @@ import (
 )
 
 // This file implements the read side of the table of peers. A View is an immutable snapshot of the
-// table, so the rest of the node can ask without a lock who the members are, whom a Remove must wait
-// for, and which processes have failed. The states of a record are explained in state.go.
+// table, so the rest of the node can ask without a lock who the members are, and whom a Remove must
+// wait for.
 //
-// The members come from a source, which is either gossip or a list of URLs from SetPeers. A URL can
-// have several records, because each restart brings a new process (a successor) with a new boot ID.
-// At most one of them is a member.
+// A Remove should reach every process that still serves from memory. So when a peer disappears, what
+// matters is whether it may still be running. Three words group the states of state.go by that:
+//
+//   - An ended process (Dead or Ended) is proven to have stopped. The two states differ only in
+//     whether gossip has dropped the process, that is, has stopped reporting it.
+//   - A lost process (Lost or Silent) is a former member that stopped answering, for no known
+//     reason. It may be serving behind a partition.
+//   - A departed process (Left, Unlisted or Silent) has announced that it leaves, or was taken off
+//     the list. It is expected to stop, so a refused connection is enough to give up on it.
+//
+// Each word describes one process, but requests go to a URL, where a restart brings a new process
+// (a successor). The answer for a URL therefore depends on all its records. In the view of process A:
+//
+//  1. Member B is killed, and A finds the proof. B stays a member until gossip drops it, but
+//     View.Ended now returns its record, and View.Awaited omits its URL.
+//  2. A successor starts at B's URL, joins through member C, and begins to cache values.
+//  3. Gossip tells A of the successor, which gets a second record, as a Candidate. Although B is
+//     still Dead, Ended now returns nil, and Awaited has the URL again. Otherwise A's Removes would
+//     leave out a process that holds values (TestEachFateOfPeer).
+//
+// Between steps 2 and 3, A's Removes learn of the successor from C (see invalidation/ended.go).
 
 const (
 	// SplitTime is how long this process assumes that a former member may be behind a partition,
@@ -22,10 +40,9 @@ const (
 	// process counts as gone, because otherwise a single crash would have consequences forever.
 	SplitTime = 10 * time.Minute
 
-	// justEndedTime is how long requests keep telling peers that a process has ended, after gossip
-	// dropped it here. Peers may drop it a little later. Until they do, their acknowledgements list
-	// it as a member, which would make each call try its URL again (arbitrary: gossip spreads
-	// within a few seconds).
+	// justEndedTime is how long [View.JustEnded] still returns an ended process after gossip has
+	// dropped it here, because peers may drop it a little later. The value is arbitrary: gossip
+	// spreads within a few seconds.
 	justEndedTime = 5 * time.Second
 )
 
@@ -75,7 +92,8 @@ func (t *Table) newViewLocked() *View {
 		}
 	}
 
-	// Find the URLs whose process has ended, and those where a non-member may still be serving.
+	// Find the URLs whose process has ended, and those where a non-member may still be serving. If a
+	// URL has only candidates, it has no current record, and the newest candidate stands for it.
 	now := clock.Now()
 	for url, records := range v.byURL {
 		if r := latestEnded(records); r != nil {
@@ -97,10 +115,10 @@ func (t *Table) newViewLocked() *View {
 		v.others = append(v.others, r.URL)
 		switch {
 		case v.ended[r.URL] != nil:
-			// Nothing waits for a dead member.
+			// The member has ended, and no successor is known.
 		case r.HasOptedOut() && !v.HasSuccessor(r.URL, r.Boot):
-			// The member asked not to be waited for. That counts only if it is alone at its URL,
-			// because it cannot speak for another process.
+			// The member has promised to serve nothing. The promise does not bind another process at
+			// its URL, so it counts only if there is none.
 			v.optedOut = append(v.optedOut, r)
 		default:
 			v.awaited = append(v.awaited, r.URL)
@@ -109,9 +127,7 @@ func (t *Table) newViewLocked() *View {
 	return v
 }
 
-// latestEnded returns the record at one URL that was most recently proven dead. It returns nil if
-// there is none, or if another process at the URL may be alive: that could be a successor that
-// already holds values, although it is not yet a member here.
+// latestEnded computes [View.Ended] from the records of one URL.
 func latestEnded(atOneURL []*Record) (latest *Record) {
 	for _, r := range atOneURL {
 		switch {
@@ -126,8 +142,8 @@ func latestEnded(atOneURL []*Record) (latest *Record) {
 	return latest
 }
 
-// mayBeAlive reports whether the process may be running: either the source reports it and it is not
-// proven dead, or it may be behind a partition.
+// mayBeAlive reports whether the source reports the process and it has not ended, or it is lost.
+// Processes that are Left, Unlisted or Replaced do not count, although they may still be running.
 func (r *Record) mayBeAlive() bool {
 	return r.State.isInSource() && r.State != Dead || r.State.isLost()
 }
@@ -190,7 +206,7 @@ func (v *View) IsSelf(r *Record) bool {
 	return r.URL == v.self.URL && (r.Boot == v.self.Boot || r.Boot == 0)
 }
 
-// Others returns the URLs of all members except this process, including Dead ones.
+// Others returns the URLs of all members except this process, including ended ones.
 func (v *View) Others() []string { return v.others }
 
 // IsMember reports whether url belongs to a member other than this process.
@@ -246,13 +262,14 @@ func (v *View) ServingNonMembers() (urls []string) {
 	return urls
 }
 
-// Ended returns the record of the process at url that was most recently proven dead. It returns nil
-// if there is none, or if another process at url may be alive. Records that are Left, Unlisted or
-// Replaced do not count as alive here.
+// Ended returns the record of the ended process at url, or of the one with the latest proof if there
+// are several. It returns nil if there is none, or if another process at url may be alive (see
+// mayBeAlive), because that one may hold values.
 func (v *View) Ended(url string) *Record { return v.ended[url] }
 
 // JustEnded returns the records of the ended processes (see [View.Ended]) that peers may still
-// consider members.
+// consider members. Requests with invalidations list them. Otherwise those peers would name them as
+// members in their acknowledgements, and each Remove would try their URLs again.
 func (v *View) JustEnded() (records []*Record) {
 	for _, r := range v.justEnded {
 		if r.isJustEnded(clock.Now()) {
@@ -268,12 +285,13 @@ func (v *View) HasSuccessor(url string, boot uint64) bool {
 	return slices.ContainsFunc(v.byURL[url], func(r *Record) bool { return r.Boot != boot && r.mayBeAlive() })
 }
 
-// Departed returns the record of the last process at url, if that process has left or was taken off
-// the list, and gossip has not heard of a successor. Otherwise it returns nil.
+// Departed returns the record of the last process at url if that process has departed, and nil
+// otherwise. It also returns nil if gossip has heard of a successor, which needs the invalidations
+// that are queued for the URL.
 //
-// With a List, a process that has said hello but was never listed also counts as departed. It may
-// end without ever being listed, and a refused connection must then end the Removes that wait for
-// it.
+// With a List, a process that has said hello but was never listed also counts as departed. Removes
+// wait for it at first (see [ListingTime]). If it exits before it is listed, it is never taken off
+// the list, and a refused connection must release those Removes all the same.
 func (v *View) Departed(url string) *Record {
 	records := v.byURL[url]
 	r := currentRecord(records)
@@ -286,23 +304,26 @@ func (v *View) Departed(url string) *Record {
 	return r
 }
 
-// Failed returns the former members that died or are cut off and have no successor, sorted by URL.
+// Failed returns the former members that gossip dropped although they did not leave (Lost or Ended),
+// sorted by URL. A process no longer counts once a successor has become a member.
 func (v *View) Failed() []*Record { return v.filter((*Record).HasFailed) }
 
-// MayBeAlive returns the peers that may still be running out of reach, for a process that has had
-// no contact with any peer since lastContact. The result is sorted by URL.
+// MayBeAlive returns the peers that may be calling Remove on the other side of a partition, if this
+// process has had no contact with any peer since lastContact. They are the members that have neither
+// ended nor opted out, and the lost processes. The result is sorted by URL.
 func (v *View) MayBeAlive(lastContact int64) []*Record {
 	return v.filter(func(r *Record) bool {
-		// Count the members that are neither dead nor opted out, and the former members that were
-		// lost after lastContact, or at most SplitTime before it.
+		// Leave out a process that was lost more than SplitTime before the last contact. Measuring
+		// from now instead would end a cut-off after SplitTime, while Removes go on at the other
+		// side (TestPeersStayLostForAsLongAsThereIsNoContact).
 		return r.IsMember() && r.State != Dead && !r.HasOptedOut() ||
 			r.State.isLost() && clock.After(r.DroppedAt, SplitTime) >= lastContact
 	})
 }
 
 // MayBeSplit reports whether the cluster may be partitioned, in which case there may be
-// invalidations that no member has seen. That is so if a former member failed or fell silent within
-// the last [SplitTime], or if this process is alone and still searching for its cluster.
+// invalidations that no member has seen. That is so if a lost or failed process stopped being a
+// member within the last [SplitTime], or if this process is alone and still searching for its cluster.
 func (v *View) MayBeSplit() bool {
 	now := clock.Now()
 	isRecent := func(r *Record) bool {
@@ -330,9 +351,9 @@ func compareByURL(a, b *Record) int {
 
 // The answers of the remaining methods depend on the kind of source.
 
-// NeedsPolling reports whether this process must sync (compare logs of invalidations) with a peer
-// every second, even if it has missed nothing. A List may drop the process at any time, and then
-// peers send it invalidations only as long as it syncs. With a List, syncs are also its only
+// NeedsPolling reports whether this process must sync with a peer every second, even if it has missed
+// nothing. With a List, peers may take it off their lists without its knowledge, and then send it
+// invalidations only as long as it syncs (see [RecentTime]). Without gossip, syncs are also its only
 // evidence that it is not cut off.
 func (v *View) NeedsPolling() bool { return v.source == List }
 
@@ -341,7 +362,8 @@ func (v *View) NeedsPolling() bool { return v.source == List }
 func (v *View) SharesURLs() bool { return v.source == Gossip }
 
 // VouchesFor reports whether the source gives reason to believe that the process with the given
-// boot ID is alive: it is a member, and the source would soon drop it if it were dead.
+// boot ID is alive: it is a member, and gossip would soon drop it if it had stopped. A List may keep
+// a stopped process indefinitely, so it vouches for none.
 func (v *View) VouchesFor(boot uint64) bool { return v.source == Gossip && v.HasProcess(boot) }
 
 // VouchesForAt is like [View.VouchesFor], but the process must be the member at url, as decided by
