@@ -2,6 +2,7 @@ package main
 
 import (
 	"runtime"
+	"runtime/debug"
 	"runtime/metrics"
 )
 
@@ -24,23 +25,38 @@ func newServiceHeap(garbage int) serviceHeap {
 	if garbage == 0 {
 		return serviceHeap{}
 	}
-	return serviceHeap{garbage: garbage, held: make([]byte, ownHeap)}
+	return serviceHeap{garbage: garbage, held: makeResident(ownHeap)}
+}
+
+// makeResident allocates size bytes, and writes to each of their pages. A page that is never written
+// is resident only if the allocator happens to reuse it, which varies between stores and between runs.
+func makeResident(size int) []byte {
+	const smallestPage = 4 << 10
+	b := make([]byte, size)
+	for i := 0; i < size; i += smallestPage {
+		b[i] = 1
+	}
+	return b
 }
 
 // allocate makes the garbage of one request.
 func (h serviceHeap) allocate() {
 	if h.garbage > 0 {
-		runtime.KeepAlive(make([]byte, h.garbage))
+		runtime.KeepAlive(makeResident(h.garbage))
 	}
 }
 
-// age makes garbage until the heap has reached its full size once, and then for a part of the way
-// to the next collection. Processes that get different parts do not all collect in the same turn.
+// age brings the heap into the state that it has in a service that has run for days.
+//
+// It first releases the pages that the start and the warm-up have left free, for which the runtime
+// would take minutes. It then makes garbage until the heap has reached its full size once, and for a
+// part of the way to the next collection. Processes that get different parts do not all collect in
+// the same turn.
 func (h serviceHeap) age(part float64) {
+	debug.FreeOSMemory()
 	if h.garbage == 0 {
 		return
 	}
-	runtime.GC()
 	room := readMetric("/gc/heap/goal:bytes") - readMetric("/gc/heap/live:bytes")
 	for range int((1 + part) * float64(room) / float64(h.garbage)) {
 		h.allocate()

@@ -53,6 +53,10 @@
 // Compare CPU times only while "busy cores" is well below the number of cores. On two cores, 16 processes with 10 %
 // changes need -rate 2000.
 //
+// To measure the memory of a service that has run for days, pass -history 45000 -settle 80s. The earlier changes fill
+// peercache's log of invalidations, which then stays full. The wait outlasts what a process keeps for only a minute: the
+// tombstones of those changes, and the ownership tables from the cluster's start.
+//
 // With -together, no store's timers run outside its turn, so a short run is enough. But the sum of "busy cores" over
 // all rows, with the service without a cache, has to stay well below the number of cores. Where it cannot, take many
 // short turns: -rounds 14 -time 1s -lead 100ms.
@@ -77,6 +81,7 @@
 //   - CPU with the service: the same, with nothing subtracted. Its ratios vary less, because a subtraction magnifies
 //     the noise.
 //   - resident: memory of all processes and Redis at the end of a run, less that of the processes without a cache.
+//     It includes garbage, but not the pages that were free before the first round.
 //   - collections: garbage collections of all processes, in all runs.
 //   - old values: Gets, in all runs, that returned a value older than a change whose removal had returned before the
 //     Get began. The processes share the versions of the rows in memory, so this count is exact.
@@ -260,6 +265,7 @@ type plan struct {
 	together       bool  // the stores have their turns at the same time
 	starts, rounds int
 	settle         time.Duration
+	history        int // changes
 	warm           int // requests
 	lead, turn     time.Duration
 
@@ -319,7 +325,8 @@ func (p *plan) parse(args []string) error {
 	flags.BoolVar(&p.together, "together", false, "give all stores their turns at the same time, so that a change of the machine's speed affects all alike")
 	flags.IntVar(&p.starts, "starts", 1, "`number` of runs, each with new processes and its own rounds")
 	flags.IntVar(&p.rounds, "rounds", 5, "`number` of rounds")
-	flags.DurationVar(&p.settle, "settle", time.Minute, "the least time from the start to the first round; for a minute after a join, peercache asks previous owners before it loads")
+	flags.IntVar(&p.history, "history", 0, "`number` of changes before the warm-up; 45000 fill peercache's log of invalidations, as in a service that has run for days")
+	flags.DurationVar(&p.settle, "settle", time.Minute, "the least time from the start, or the end of -history, to the first round; for a minute after a join, peercache asks previous owners before it loads")
 	flags.IntVar(&p.warm, "warm", 200_000, "`number` of requests at full speed before the first round")
 	flags.DurationVar(&p.lead, "lead", time.Second, "how long a store runs before each turn, unmeasured")
 	flags.DurationVar(&p.turn, "time", 4*time.Second, "the length of a turn")
@@ -344,8 +351,8 @@ func (p *plan) parse(args []string) error {
 	switch {
 	case min(p.starts, p.rounds, p.mib, slices.Min(slices.Concat(p.rates, p.removes, p.processes))) < 1 || p.turn <= 0:
 		return errors.New("-rate, -removes, -starts, -rounds, -mib, -processes and -time must be positive")
-	case min(p.callers, p.warm, p.garbage) < 0 || min(p.settle, p.lead) < 0:
-		return errors.New("-callers, -warm, -garbage, -settle and -lead must not be negative")
+	case min(p.callers, p.history, p.warm, p.garbage) < 0 || min(p.settle, p.lead) < 0:
+		return errors.New("-callers, -history, -warm, -garbage, -settle and -lead must not be negative")
 	case p.callers > 0 && p.together:
 		return errors.New("-callers measures one store at full speed: leave out -together")
 	case len(caches) > 0 && slices.Min(caches) < 1:

@@ -160,7 +160,7 @@ func TestRunRejectsInvalidArguments(t *testing.T) {
 	for _, args := range []string{
 		"-stores none", "-workloads fits,", "-processes 4,0", "-writes 101", "-writes NaN", "-memlimit 0.5", "-rate 0", "-rounds 0", "-time 0s",
 		"-lead -1s", "-removes 30,0", "-garbage -1", "-replicas 3", "-mib 0", "-together -callers 1",
-		"-caches 10,0", "-with missing", "-workloads oltp -traces missing", "surplus",
+		"-caches 10,0", "-history -1", "-with missing", "-workloads oltp -traces missing", "surplus",
 	} {
 		if err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard); err == nil {
 			t.Errorf("run(%q) = nil, want an error", args)

@@ -21,7 +21,7 @@ type batch struct {
 
 	OnSocket int // in place of Requests, a process is told how many arrive on its socket
 
-	// If Age is not 0, the process first takes its heap through a garbage collection, and so far towards the next.
+	// If Age is not 0, the process first ages its heap, to this part of the way to a garbage collection.
 	Age float64
 
 	Profile string // the beginning of the path of a CPU profile; "" for none

@@ -3,9 +3,24 @@ package main
 import (
 	"math"
 	"math/rand/v2"
+	"slices"
 )
 
 // Every turn measures the same thing: it begins in the steady state, and has as many changes as any other.
+
+// historyPart is the number of earlier changes that are sent at a time. Each part has its own timeout,
+// so a long history cannot time out on a busy machine as long as it makes progress.
+const historyPart = 1000
+
+// earlierChanges returns n changes in parts, which change one row after the other. They fill what a
+// store keeps of past changes, such as peercache's log of invalidations.
+func (s *scene) earlierChanges(n int) [][]request {
+	changes := make([]request, n)
+	for i := range changes {
+		changes[i] = request(i%s.allRows) | isChange
+	}
+	return slices.Collect(slices.Chunk(changes, historyPart))
+}
 
 // steadyPreload returns reads that leave the copies of all rows as they are in a service that has run for long. A process then has
 // a row only if it has read it since the row's last change. Each request for a row is a change with the same probability, so the

@@ -141,14 +141,28 @@ func (c *cast) stop() (err error) {
 	return err
 }
 
-// takeTurns warms the clusters up, and adds a sample to each series of results: the sum of all rounds.
-func (p *plan) takeTurns(ctx context.Context, c *cast, s *scene, results [][]series) error {
+// serveAtFullSpeed lets each cluster answer the lists of requests, one list after the other.
+func (c *cast) serveAtFullSpeed(lists [][]request) error {
 	for _, each := range c.clusters {
-		for _, requests := range s.warm {
+		for _, requests := range lists {
 			if _, err := each.serve(batch{Requests: requests, Callers: warmCallers}); err != nil {
 				return err
 			}
 		}
+	}
+	return nil
+}
+
+// takeTurns warms the clusters up, and adds a sample to each series of results: the sum of all rounds.
+func (p *plan) takeTurns(ctx context.Context, c *cast, s *scene, results [][]series) error {
+	if len(s.history) > 0 {
+		if err := c.serveAtFullSpeed(s.history); err != nil {
+			return err
+		}
+		c.settled = time.Now().Add(p.settle) // the tombstones of these changes must expire too
+	}
+	if err := c.serveAtFullSpeed(s.warm); err != nil {
+		return err
 	}
 	select {
 	case <-time.After(time.Until(c.settled)):

@@ -64,7 +64,8 @@ type scene struct {
 
 	allRows    int         // that are read
 	unreadRows int         // they follow allRows in the origin, and are only changed
-	warm       [][]request // each list is answered before the next begins
+	history    [][]request // changes that precede everything else; each list is answered before the next begins
+	warm       [][]request // likewise, the requests that fill the caches
 	paces      []pace
 }
 
@@ -139,6 +140,7 @@ func (p *plan) newScene(w workload, processes int) (*scene, error) {
 		s.moveChanges(taken, random)
 		return taken
 	}
+	s.history = s.earlierChanges(p.history)
 	s.warm = append(s.preload(), take(warm))
 	for _, rate := range rates {
 		at := pace{rate: rate}
