@@ -9,17 +9,25 @@ import (
 	"github.com/peercache/peercache/internal/peers"
 )
 
-// This file lets a Set or Remove (a "call") stop waiting for a silent peer once the cluster has
-// dropped that peer. A call that began now would not wait for the peer either.
+// This file lets a Set or Remove (a "call") stop waiting for a peer that does not answer, once the
+// cluster has dropped that peer. A call that began now would not wait for the peer either.
 //
-// It is not enough that this process has dropped the peer. Other members may still reach it, or may
-// know a new process at its URL, and a new call would learn that from their acknowledgements. This
-// process therefore first polls all members for the members that they know, and gives up on the
-// peer only if none of them names it.
+// The cluster has dropped a peer if neither this process nor any of its [Recipients] still counts the
+// peer's URL as a recipient. That says nothing about whether the peer is alive (for a peer that is
+// proven dead, see ended.go). To find out what the others think, this process polls them:
+//
+//  1. Process A calls Remove. B acknowledges, and names C among its members. C hangs.
+//  2. A's gossip drops C, which is then no longer a recipient at A. The Remove cannot return yet: B
+//     may still reach C, or know a new process at C's URL. A new call would learn that from B's
+//     acknowledgement, and would wait for the URL (acks.go).
+//  3. A sends each of its recipients a request with no invalidations in it, only to get a fresh
+//     acknowledgement. This is the poll.
+//  4. If all of them answer, and none names C, the Remove stops waiting for C. Otherwise A polls
+//     again, for as long as the call waits (TestRollCallReleasesPeerThatOnlyAnotherMemberHadNamed).
 
 const (
-	// recheckInterval is how often a waiting call checks whether its silent peers are still
-	// members. Healthy peers acknowledge much sooner than that.
+	// recheckInterval is how often a waiting call checks whether the cluster has dropped the peers
+	// that it waits for. Healthy peers acknowledge much sooner than that.
 	recheckInterval = 50 * time.Millisecond
 
 	// minMemberPollInterval is the shortest time between the starts of two polls, each of which
@@ -46,19 +54,21 @@ type memberPoll struct {
 // result, so a waiting call runs releaseDropped again every recheckInterval.
 func (p *Protocol) releaseDropped(call *acks) {
 	if p.isNonMember() {
-		return // a non-member waits only for members that acknowledgements name
+		return // its recipients may be out of date, so a poll of them would prove nothing
 	}
 	recipients, view := p.Recipients().Peers, p.peers.View()
 	for _, awaited := range call.waitingFor() {
 		departed := view.Departed(awaited.peer)
 		if slices.Contains(recipients, awaited.peer) || // a new call would wait for the peer too
-			// The call had the peer from the start, but its URL has no current or former member.
+			// Nothing shows that the peer was dropped: it is neither a former member, nor a peer
+			// that an acknowledgement named and that a later one could stop naming.
 			!awaited.referred && !view.Knows(awaited.peer) && departed == nil {
 			continue
 		}
 		if departed != nil && departed.State == peers.Left {
-			// The peer may have been cut off while it was leaving, and still be serving. Its queue
-			// decides when to give up on it (see queue.leftUpTo).
+			// The peer announced that it leaves, but may have been cut off before it finished, and
+			// still be serving. Its queue decides when to give up on it (see queue.leftUpTo). Other
+			// departed peers, such as those that were taken off the list, are left to the poll.
 			continue
 		}
 		if p.memberPoll.noMemberKnows(awaited.peer, awaited.sentAt) {
@@ -70,7 +80,8 @@ func (p *Protocol) releaseDropped(call *acks) {
 }
 
 // noMemberKnows reports whether the latest complete poll began after the given time, and none of its
-// answers named the peer.
+// answers named the peer. Pass the time at which the call sent its invalidations to the peer: an
+// earlier poll may lack the peer only because it had not joined yet.
 func (poll *memberPoll) noMemberKnows(peer string, after int64) bool {
 	poll.mu.Lock()
 	defer poll.mu.Unlock()
@@ -87,8 +98,7 @@ func (poll *memberPoll) begin() bool {
 	return idle
 }
 
-// runMemberPoll runs one poll. It sends each recipient a request with no invalidations in it, because
-// the acknowledgement tells which members the recipient knows.
+// runMemberPoll runs one poll, and records the result for noMemberKnows.
 func (p *Protocol) runMemberPoll() {
 	poll, began := &p.memberPoll, clock.Now()
 	asked := p.Recipients().Peers
@@ -99,7 +109,8 @@ func (p *Protocol) runMemberPoll() {
 	}
 	wg.Wait()
 
-	// The result counts only if everyone answered.
+	// The result counts only if everyone answered. A recipient that did not may be the only one that
+	// still knows the peer.
 	if !slices.ContainsFunc(errs, func(err error) bool { return err != nil }) {
 		named := make(map[string]bool)
 		for _, members := range answers {

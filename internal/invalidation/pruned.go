@@ -9,20 +9,29 @@ import (
 )
 
 // This file deals with invalidations that a process has missed, and that its peers have already
-// pruned from their logs. The process cannot learn their keys, so it flushes them: it empties the
-// caches that they may have been for, and then counts them as applied.
+// pruned from their logs, which have a limited size. The process cannot learn their keys, so it
+// empties the caches that they may have been for. To spare the other caches, a log remembers which
+// caches its pruned invalidations were for. For example:
 //
-// Many Removes in one cache should not cost all other caches their entries. A log therefore remembers
-// which caches its pruned invalidations were for, and names these caches when a peer syncs with it.
+//  1. Process A is unreachable while a writer makes its invalidations 5 to 9 in the cache "users".
+//  2. B applies all five. Later its log prunes 5 to 7, and remembers only that the writer's pruned
+//     invalidations for "users" go up to 7.
+//  3. A syncs with B, which sends 8 and 9 in full, and a prunedRange: 5 to 7, for "users".
+//  4. A asks a few other peers for 5 to 7 (antiEntropy.recoverPruned), but they have pruned them too.
+//  5. A flushes the range: it empties "users", and counts 5 to 7 as applied. That is safe, because
+//     whatever keys they removed are now gone (TestFlushEmptiesCachesOfLostInvalidations).
 //
-// Each process numbers its own invalidations. A log keeps a progress for each process, which includes
-// the watermark: the number up to which that process's invalidations are applied or skipped. A number
-// is skipped if the log has given up waiting for it (skipped.go).
+// A pruned, a flushed and a skipped invalidation are all absent from the log, but they differ:
+//
+//   - A pruned invalidation was applied here, but can no longer be sent to peers.
+//   - A flushed one never arrived, but counts as applied. To peers it looks like a pruned one.
+//   - A skipped one never arrived, and does not count as applied. The process has only stopped waiting
+//     for it, and has emptied nothing, so the old value may still be cached (skipped.go).
 
 const (
-	// maxPrunedCaches bounds the pairs of a process and a cache that a log remembers. The value is
-	// arbitrary: it allows 200 processes with 80 caches each, in 1 MiB. Beyond that, the log forgets
-	// the caches of the process that it has heard from least recently.
+	// maxPrunedCaches bounds the pairs of a writer and a cache that a log remembers. The value is
+	// arbitrary: it allows 200 writers with 80 caches each, in 1 MiB. Beyond that, the log forgets
+	// the caches of the writer that it has heard from least recently.
 	maxPrunedCaches = 1 << 14
 
 	// maxSyncCaches bounds the cache names in the response to a sync (see maxSyncKeys). Ranges whose
@@ -30,7 +39,7 @@ const (
 	maxSyncCaches = 2 * wire.MaxKeys
 )
 
-// A prunedRange is a range of one process's invalidations that a peer has applied, but has pruned
+// A prunedRange is a range of one writer's invalidations that a peer has applied, but has pruned
 // from its log.
 type prunedRange struct {
 	seqRange
@@ -39,8 +48,8 @@ type prunedRange struct {
 	// known, which is always the case if the peer runs v0.1.0.
 	caches []string
 
-	// skipped has the numbers that the reporting peer has skipped. Those in the range stay skipped
-	// here after the caches are emptied.
+	// skipped has the writer's numbers that the peer has skipped. The peer has not applied these, so
+	// they are no reason for a flush, and a flush does not count them as applied.
 	skipped seqSet
 }
 
@@ -84,7 +93,7 @@ func (l *log) recordPrunedLocked(p *progress, seq uint64, caches ...string) {
 	}
 	l.numPrunedCaches += len(p.prunedByCache)
 
-	// Stay within the limit by forgetting the processes that were heard from least recently.
+	// Stay within the limit by forgetting the caches of the writers that were heard from least recently.
 	for l.numPrunedCaches > maxPrunedCaches {
 		oldest := p
 		for _, other := range l.boots {
@@ -115,8 +124,8 @@ func (p *progress) cachesOf(after, last uint64) []string {
 			caches[cache] = true
 		}
 	}
-	// An invalidation that arrived late may still be in the log although higher numbers are pruned. It
-	// is not sent to the peer, so its cache has to be named too.
+	// The log prunes in the order of arrival, so an invalidation that came late may still be there
+	// although higher numbers are pruned. The peer will flush it with the range, so name its cache too.
 	for seq, i := range p.entries {
 		if seq > after && seq <= last {
 			caches[i.Cache] = true
@@ -133,8 +142,9 @@ func (l *log) missing(ranges []prunedRange) (stillMissing []prunedRange) {
 	for _, r := range ranges {
 		lacking := l.unappliedLocked(r.boot, r.last).without(r.skipped)
 		if watermark := l.watermarkLocked(r.boot); r.first-1 > watermark {
-			// A flush would also move the watermark over the numbers before the range, so include
-			// them. Their caches are unknown.
+			// There is a gap between the watermark and the range. A flush moves the watermark to
+			// r.last, and so past the gap too. Extend the range over the gap, whose caches the peer
+			// has not named (TestLossBeyondGapEmptiesAllCaches).
 			r.first, r.caches = watermark+1, nil
 		}
 		if lacking = lacking.without(rangeOf(r.boot, 1, r.first-1)); len(lacking) == 0 {
@@ -148,7 +158,7 @@ func (l *log) missing(ranges []prunedRange) (stillMissing []prunedRange) {
 
 // narrow uses a second peer's pruned ranges, others, to reduce the number of caches that have to be
 // emptied. It replaces each element of ranges whose caches are unknown with the range that others has
-// for the same process, if that one names its caches.
+// for the same writer, if that one names its caches.
 func narrow(ranges, others []prunedRange) {
 	named := make(map[uint64]prunedRange)
 	for _, r := range others {
@@ -166,8 +176,8 @@ func narrow(ranges, others []prunedRange) {
 // flush empties the caches that the ranges were for, and then counts the ranges as applied. If the
 // caches of any range are unknown, it calls dropAll, which must drop everything.
 func (l *log) flush(ranges []prunedRange, dropAll func()) {
-	// First raise the horizon, which is what a peer must have applied to answer this process's fetches
-	// (horizon.go). Otherwise a peer that lacks the ranges could refill the caches with old values.
+	// A peer that has missed the ranges too could refill the emptied caches with old values. So first
+	// raise the horizon: a peer answers this process's fetches only if it has reached that (horizon.go).
 	var last VersionVector
 	for _, r := range ranges {
 		last = append(last, ID{r.boot, r.last})
@@ -176,8 +186,10 @@ func (l *log) flush(ranges []prunedRange, dropAll func()) {
 	l.emptyCaches(ranges, dropAll)
 	l.flushes.Add(1)
 	if l.markFlushed(ranges) {
-		// The horizon leaves out the numbers that are skipped here. Until now, peers that had skipped
-		// them too could still answer fetches, so empty the caches again.
+		// Some of the numbers were skipped here until markFlushed, and the horizon does not require a
+		// peer to have applied those. So a peer that had skipped them too may have answered a fetch
+		// with an old value since the caches were emptied. It no longer can, so empty them once more
+		// (TestCachesAreEmptiedAfterSkippedInvalidationCountsAsApplied).
 		l.emptyCaches(ranges, dropAll)
 	}
 }
