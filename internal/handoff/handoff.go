@@ -348,7 +348,8 @@ func (m *Mover) ForwardToHolders(c Cache, key string) {
 //  3. The rings converge on D and B as the holders. Neither B nor C sees D as a new holder, so
 //     neither sends it the entry.
 func (m *Mover) ForwardToOtherHolders(c Cache, entry *wire.Entry) {
-	e := queuedEntry{cache: c, key: entry.AnyKey(), heat: entry.GetHeat(), isStale: entry.IsStale()}
+	e := queuedEntry{cache: c, key: entry.AnyKey(), isStale: entry.IsStale()}
+	e.setWireHeat(entry.GetHeat())
 	e.slot = slotOf(c, e.key)
 	if entry.GetHolders() == m.view.Load().digestOfHolders(e.slot, c.Replicas()) {
 		return
@@ -399,7 +400,7 @@ func (m *Mover) enqueueForHoldersLocked(e queuedEntry, lacks func(*outbox) bool)
 	// attempt.
 	shared.unanswered, shared.holders = len(recipients), v.digestOfHolders(e.slot, replicas)
 	if !isHolder {
-		shared.nonHolderView = v
+		shared.mustGiveUp, shared.decidedIn = true, v
 	}
 	if earlier != nil {
 		earlier.isQueuedAgain = true

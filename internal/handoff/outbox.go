@@ -13,17 +13,23 @@ import (
 
 // This file queues entries for one peer, sends them in batches, and acts on the peer's answers.
 //
-// Most entries come from a sweep: a pass over the caches that queues the keys in the hash slots
-// where a peer may lack entries (sweep.go). Sweeps also provide the retries. If a request fails or
-// the queue is full, the outbox forgets the entries and only marks their slots for the next sweep.
+// An outbox normally keeps no list of entries to retry. If a request fails or the queue is full, it
+// defers the entries: it forgets them, and marks their slots for the next sweep (sweep.go), which
+// finds them in the cache again. A process must therefore not give an entry up, that is, turn it into
+// a copy, while a holder still needs it, because sweeps ignore copies. Say that a new ring moves an
+// entry from process A to the holders B and C:
 //
-// If this process is not one of an entry's holders (the owner and the replicas), it gives the entry
-// up once all recipients have answered, and keeps only a copy.
+//  1. A sweep puts one queuedEntry into A's outboxes for both B and C.
+//  2. B confirms the entry. A keeps it, because C has not answered yet
+//     (TestEntryBecomesCopyOnlyWhenAllHoldersHaveAnswered).
+//  3. The request to C fails. The outbox marks C as down, defers its queue, and starts to probe C.
+//  4. C answers a probe. The next sweep finds the entry in the marked slot, and queues it for C.
+//  5. C confirms the entry, and A gives it up.
 //
-// Retrying by slot can cause heavy traffic. If a peer pauses for 300 ms or falls far behind while
-// it receives a handoff or replicas, the next sweep resends all entries in the marked slots, and
-// logs "handing off entries to their holders". If the cache was filling quickly, that is nearly
-// every entry, and can take minutes.
+// A mark stands for all entries in its slot, so retries can cause heavy traffic. If a peer pauses
+// for 300 ms or falls far behind while it receives a handoff or replicas, the next sweep resends all
+// entries in the marked slots, and logs "handing off entries to their holders". If the cache was
+// filling quickly, that is nearly every entry, and can take minutes.
 
 const (
 	// backlogLimit is the queue size, in units of wire.Weight, at which a sweep or a rescue waits
@@ -41,8 +47,8 @@ const (
 	maxRetryDelay        = 2 * time.Second
 	maxRetryDelayLeaving = 250 * time.Millisecond
 
-	// maxSilence is how long a sweep waits for a peer that has paused. If the pause lasts longer,
-	// gossip soon drops the peer.
+	// maxSilence is how long a sweep waits for a silent peer (see shouldRetrySilentPeer). If the
+	// silence lasts longer, gossip soon removes the peer from the cluster.
 	maxSilence = 2 * time.Second
 )
 
@@ -55,21 +61,25 @@ type queuedEntry struct {
 	slot  int
 	why   Reason
 
-	// heat becomes wire.Entry.Heat. It is 1 plus the number of recent requests for the entry if a
-	// sweep found it, and 0 otherwise.
-	heat uint32
+	// foundBySweep is set if the entry is part of a bulk transfer, rather than queued on its own, as
+	// after a load. Sweeps wait for such entries, and only they lead to pacing (pace.go) or to a wait
+	// for room (room.go). If [Mover.ForwardToOtherHolders] queued the entry, the sweep was a peer's.
+	foundBySweep bool
 
-	// isStale is set if the entry was stale when the sweep found it.
+	// mustGiveUp is set if this process was not a holder when the recipients were chosen. It is then
+	// to give the entry up once all of them have answered.
+	mustGiveUp bool
+
+	// isStale and heat describe the entry as the sweep found it. heat counts its recent requests.
 	isStale bool
+	heat    uint32
 
 	// holders becomes wire.Entry.Holders. It is a digest of the key's holders at the time when the
 	// recipients were chosen.
 	holders uint64
 
-	// nonHolderView is set if this process is to give the entry up once all recipients have
-	// answered. It is the view of the ring in which the recipients were chosen, and in which this
-	// process is not a holder. If it is nil, the process keeps the entry.
-	nonHolderView *view
+	// decidedIn is the view in which mustGiveUp was set.
+	decidedIn *view
 
 	// The Mover's mutex guards the remaining fields.
 	unanswered     int  // number of recipients that have yet to answer
@@ -86,14 +96,26 @@ type entryID struct {
 
 func (e *queuedEntry) id() entryID { return entryID{e.cache, e.key} }
 
-// foundBySweep reports whether a sweep found e. For an entry that [Mover.ForwardToOtherHolders]
-// forwards, that can be a sweep in the peer that pushed it.
-func (e *queuedEntry) foundBySweep() bool { return e.heat > 0 }
+// wireHeat returns the value for wire.Entry.Heat, which encodes two fields: it is 0 if no sweep found
+// the entry, and otherwise the heat plus 1.
+func (e *queuedEntry) wireHeat() uint32 {
+	if !e.foundBySweep {
+		return 0
+	}
+	return e.heat + 1
+}
+
+// setWireHeat is the inverse of wireHeat, for a new queuedEntry.
+func (e *queuedEntry) setWireHeat(encoded uint32) {
+	if encoded > 0 {
+		e.foundBySweep, e.heat = true, encoded-1
+	}
+}
 
 // anyFoundBySweep reports whether a sweep found any entry of a batch. Checking the first entry is
 // not enough, because the batch may begin with one that was just loaded.
 func anyFoundBySweep(batch []*queuedEntry) bool {
-	return slices.ContainsFunc(batch, (*queuedEntry).foundBySweep)
+	return slices.ContainsFunc(batch, func(e *queuedEntry) bool { return e.foundBySweep })
 }
 
 // An outbox sends entries to one peer. It makes one request at a time, so that Gets compete with at
@@ -113,9 +135,7 @@ type outbox struct {
 	slotsToSweep dirtySlots
 	slotsInSweep dirtySlots
 
-	// declines tracks the entries that the peer declined because it does not consider itself their
-	// holder.
-	declines declineState
+	declines declineState // the entries that the peer declined; see recordResult
 
 	queue         []*queuedEntry // oldest first; includes the batch in flight
 	queueWeight   int            // total wire.Weight of the keys in queue
@@ -149,8 +169,8 @@ func (o *outbox) awaitBacklogLocked(ctx context.Context) {
 // enqueueLocked queues e, and starts the sending goroutine if it is not running. If the peer is
 // down or the queue is full, it defers e to the next sweep instead.
 //
-// Replaced and Rescued entries are queued even if the peer is down. They may stand for a missing
-// entry or a copy, and a sweep finds neither.
+// Replaced and Rescued entries are queued even if the peer is down, because a sweep may not find them
+// again: for a Replaced key the cache may have no entry, and for a Rescued key only a copy.
 func (o *outbox) enqueueLocked(e *queuedEntry) {
 	if o.down && e.why == Held || o.queueWeight >= maxQueue {
 		o.deferToSweepLocked(e)
@@ -158,7 +178,7 @@ func (o *outbox) enqueueLocked(e *queuedEntry) {
 	}
 	o.queue, o.queueWeight = append(o.queue, e), o.queueWeight+wire.Weight(e.key)
 	e.references++
-	if e.foundBySweep() {
+	if e.foundBySweep {
 		o.queuedBySweep++
 	}
 	if !o.sending {
@@ -195,10 +215,11 @@ func (o *outbox) run() {
 }
 
 // nextBatch returns the oldest entry in the queue, followed by later ones that can share its
-// request. They all belong to one cache, and either all or none of them are Rescued. The entries
-// stay in the queue until they are answered. If the batch is empty, the sending goroutine must exit.
+// request. They all belong to one cache, and either all or none of them are Rescued, because a
+// request either lets the peer decline entries or does not (see sendBatch). The entries stay in the
+// queue until they are answered. If the batch is empty, the sending goroutine must exit.
 //
-// nextBatch skips over the entries of other caches. If it stopped at the first of them, caches that
+// nextBatch passes over the entries of other caches. If it stopped at the first of them, caches that
 // load alternately would send only one entry per round trip.
 func (o *outbox) nextBatch() []*queuedEntry {
 	o.mover.mu.Lock()
@@ -252,12 +273,13 @@ func (o *outbox) sendBatch(batch []*queuedEntry) error {
 	}
 }
 
-// shouldRetrySilentPeer reports whether to resend a batch to a silent peer rather than mark the
-// peer as down. firstSent is the time of the batch's first attempt.
+// shouldRetrySilentPeer reports whether to resend a batch after [transport.ErrSilent], rather than
+// mark the peer as down as after any other error. firstSent is the time of the batch's first attempt.
 //
-// Marking the peer as down in the middle of a sweep is expensive: the sweep would mark the slot of
-// every entry that it passes, and nearly all entries would be sent again. But retrying blocks the
-// sweep, so it is allowed only if no other peer needs one.
+// Marking the peer as down in the middle of a sweep is expensive. The sweep would run on and defer
+// each remaining entry, which marks nearly all of the peer's slots, so the next sweep would send
+// nearly everything again. But while the outbox retries, its queue fills and the sweep waits. All
+// peers share that sweep, so retrying is allowed only if no other peer needs it.
 func (o *outbox) shouldRetrySilentPeer(firstSent int64) bool {
 	o.mover.mu.Lock()
 	defer o.mover.mu.Unlock()
@@ -273,8 +295,8 @@ func (o *outbox) shouldRetrySilentPeer(firstSent int64) bool {
 // queue. v is the view that was current when the request was sent.
 func (o *outbox) finishBatch(batch []*queuedEntry, result pushResult, v *view) {
 	m := o.mover
-	// Right after a ring change, treat an answer without a receipt as a decline, so that the
-	// entries are sent again.
+	// Right after a ring change, a peer that gives no receipt may just not be ready (see
+	// ringSettleTime). Treat its answer as a decline, so that the entries are sent again.
 	if !result.hasReceipt &&
 		!v.leaving && batch[0].why != Rescued && // the request allowed declines
 		v.age() < ringSettleTime {
@@ -283,7 +305,7 @@ func (o *outbox) finishBatch(batch []*queuedEntry, result pushResult, v *view) {
 	batch = batch[:len(result.entries)]
 	for _, i := range o.recordResult(batch, result, v) {
 		switch e, entry := batch[i], result.entries[i]; {
-		case e.nonHolderView.leaving:
+		case e.decidedIn.leaving:
 			// A leaving process does not turn the entry into a copy, because peers that have not
 			// heard of the leave still ask it for the entry.
 			e.cache.MarkHandedOff(entry)
@@ -291,7 +313,7 @@ func (o *outbox) finishBatch(batch []*queuedEntry, result pushResult, v *view) {
 			// Keep only a copy, unless the view has changed. Under a newer view the peer may have
 			// handed the entry back, and rely on this process to hold it
 			// (TestLateAnswerMakesNoCopyAfterRingHasChanged).
-			e.cache.Demote(entry, func() bool { return m.view.Load() == e.nonHolderView })
+			e.cache.Demote(entry, func() bool { return m.view.Load() == e.decidedIn })
 		}
 	}
 	o.updateStats(batch, result)
@@ -302,7 +324,13 @@ func (o *outbox) finishBatch(batch []*queuedEntry, result pushResult, v *view) {
 }
 
 // recordResult records the peer's answer for each entry of a batch that was sent under the view v.
-// It returns the indexes of the entries that this process can now give up.
+// It returns the indexes of the entries that this process can now give up. There are three answers:
+//
+//   - The peer declined the entry, because it does not consider itself a holder. The entry still
+//     counts as unanswered, and is sent again later (declines.go).
+//   - The peer confirmed it with a receipt, even if it then dropped the entry for lack of room.
+//   - The peer gave no receipt, or skipped a stale entry because it takes none. The entry is not
+//     retried, but the peer may lack it, so finishBatch does not turn it into a copy.
 func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) (givenUp []int) {
 	m := o.mover
 	m.mu.Lock()
@@ -311,7 +339,7 @@ func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) 
 	for i, e := range batch {
 		switch {
 		case result.declined[i] && v != m.view.Load():
-			// The view has changed since the request, so another attempt may already succeed.
+			// A declined entry normally waits for a new ring, but this process already has one.
 			o.deferToSweepLocked(e)
 			continue
 		case result.declined[i]:
@@ -321,12 +349,12 @@ func (o *outbox) recordResult(batch []*queuedEntry, result pushResult, v *view) 
 		e.unanswered--
 		e.receiptMissing = e.receiptMissing || !result.hasReceipt || result.isSkipped(i)
 		if e.unanswered == 0 && // all recipients have answered
-			e.nonHolderView != nil && // this process is not a holder
+			e.mustGiveUp && // this process is not a holder
 			!e.isQueuedAgain && // no later attempt still needs the entry
 			result.entries[i] != nil { // there was something to send
 			givenUp = append(givenUp, i)
 		}
-		if e.foundBySweep() && m.leave != nil {
+		if e.foundBySweep && m.leave != nil {
 			m.leave.recordAnswerLocked(e, result.refusal(i))
 		}
 	}
@@ -356,7 +384,7 @@ func (o *outbox) updateStats(batch []*queuedEntry, result pushResult) {
 	}
 }
 
-// dequeue removes a batch from the queue. The entries that nextBatch skipped keep their order.
+// dequeue removes a batch from the queue. The entries that nextBatch passed over keep their order.
 func (o *outbox) dequeue(batch []*queuedEntry) {
 	o.mover.mu.Lock()
 	defer o.mover.mu.Unlock()
@@ -364,17 +392,17 @@ func (o *outbox) dequeue(batch []*queuedEntry) {
 		return // closeLocked has already emptied the queue
 	}
 	for _, e := range batch {
-		if e.foundBySweep() {
+		if e.foundBySweep {
 			o.queuedBySweep--
 		}
 		o.queueWeight -= wire.Weight(e.key)
 		o.mover.releaseLocked(e)
 	}
-	// The batch is interleaved with skipped entries at the head of the queue. Move those to the end
-	// of the head and cut off the front, so that the rest of a long queue need not move.
+	// The batch is interleaved with entries of other caches at the head of the queue. Move those to
+	// the end of the head and cut off the front, so that the rest of a long queue need not move.
 	head := o.queue[:1+slices.Index(o.queue, batch[len(batch)-1])]
-	skipped := slices.DeleteFunc(head, func(e *queuedEntry) bool { return e.cache == batch[0].cache })
-	copy(head[len(batch):], skipped)
+	others := slices.DeleteFunc(head, func(e *queuedEntry) bool { return e.cache == batch[0].cache })
+	copy(head[len(batch):], others)
 	clear(head[:len(batch)])
 	o.queue = o.queue[len(batch):]
 	o.mover.wakeLocked()
@@ -404,8 +432,8 @@ func (o *outbox) awaitRecovery(c Cache, err error) {
 }
 
 // markDown records that the peer is down, and defers the queued entries to the next sweep where
-// possible. If this process is leaving and err shows that the peer is gone too, markDown removes
-// the peer from the view. It reports whether the outbox is still open.
+// possible. If this process is leaving and err shows that the peer is gone too (see [IsGone]),
+// markDown removes the peer from the view. It reports whether the outbox is still open.
 func (o *outbox) markDown(err error) bool {
 	m := o.mover
 	m.mu.Lock()
@@ -434,7 +462,7 @@ func (o *outbox) close() {
 	o.closeLocked()
 }
 
-// closeLocked drops the queue, cancels the request in flight, and removes the outbox from the
+// closeLocked empties the queue, cancels the request in flight, and removes the outbox from the
 // Mover. It is called when the peer is gone or has restarted, and when this process stops sending.
 func (o *outbox) closeLocked() {
 	if o.ctx.Err() != nil {

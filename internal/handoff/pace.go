@@ -34,7 +34,7 @@ const (
 // isPacedLocked reports whether a batch should be paced.
 func (m *Mover) isPacedLocked(batch []*queuedEntry) bool {
 	now := clock.Now()
-	return batch[0].foundBySweep() &&
+	return batch[0].foundBySweep &&
 		m.leave == nil && // a leaving process has little time
 		now >= m.unpacedUntil && // no peer is waiting for this process to free memory (room.go)
 		now < clock.After(m.sweepBegan, maxPacingTime)

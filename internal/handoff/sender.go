@@ -134,7 +134,7 @@ func (s *sender) pushOnce(ctx context.Context, batch []*queuedEntry, terms pushT
 		entry := c.Export(batch[i].key, batch[i].why)
 		result.entries = append(result.entries, entry)
 		if entry != nil && (sendsStale || !entry.IsStale()) {
-			entry.Heat, entry.Holders = batch[i].heat, batch[i].holders
+			entry.Heat, entry.Holders = batch[i].wireHeat(), batch[i].holders
 			push.Entries, batchIndexes = append(push.Entries, entry), append(batchIndexes, i)
 			size += len(entry.AnyKey()) + len(entry.GetValue())
 		}

@@ -125,7 +125,10 @@ func (m *Mover) walk(ctx context.Context, caches []Cache, minHeat int, stale boo
 			if ctx.Err() != nil {
 				return
 			}
-			m.enqueueIfLacking(ctx, queuedEntry{cache: c, key: key, slot: slotOf(c, key), heat: 1 + uint32(heat), isStale: stale})
+			m.enqueueIfLacking(ctx, queuedEntry{
+				cache: c, key: key, slot: slotOf(c, key),
+				foundBySweep: true, isStale: stale, heat: uint32(heat),
+			})
 		}
 	}
 	m.mu.Lock()
