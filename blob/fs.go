@@ -236,7 +236,7 @@ func (s *fsSource) hashNow(name string, stat fs.FileInfo) (string, error) {
 	}
 	if !looksSame(after, stat) {
 		// This error wraps no sentinel such as ErrChanged, so that the call is retried.
-		return "", errors.New("blob: the file changes while it is read: replace files by renaming")
+		return "", errors.New("blob: the file changed while it was being read: to replace a file, write a new one and rename it")
 	}
 	version := hashVersion(hash.Sum128())
 	// A file that was just written may be written again and keep its time, so its hash is not

@@ -136,7 +136,7 @@ func (h *handler) handle(w http.ResponseWriter, r *http.Request, isSandboxed boo
 		case err == nil:
 		case headerSent:
 			// It is too late for an error status.
-			h.log(r.Context(), "blob: a download was cut", err)
+			h.log(r.Context(), "blob: a download was aborted after the response had begun", err)
 			abort(w, r)
 		case errors.Is(err, ErrChanged) && opens < maxOpens:
 			continue // nothing was sent yet, so start over with the new version

@@ -289,7 +289,7 @@ func TestClientNoticesCutDownload(t *testing.T) {
 	if got, err := download(t, server, "f"); len(got) != mib || !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Fatalf("the client got %d bytes and %v, want the first chunk and ErrUnexpectedEOF", len(got), err)
 	}
-	if got := <-logged; !strings.Contains(got, "a download was cut") {
+	if got := <-logged; !strings.Contains(got, "a download was aborted") {
 		t.Errorf("the log is %q, want the cut", got)
 	}
 }

@@ -218,8 +218,8 @@ func readWhole(resp *http.Response) ([]byte, error) {
 			return content, err
 		}
 	}
-	return nil, fmt.Errorf("blob: the server does not tell the size, sends neither a strong ETag nor Last-Modified, "+
-		"or sends ranges without Content-Range: turn these on for files over 16 MiB: %w", errors.ErrUnsupported)
+	return nil, fmt.Errorf("blob: the file is larger than 16 MiB, so the server must send its size, a strong ETag or Last-Modified, "+
+		"and Content-Range with each range, but one of these is missing: %w", errors.ErrUnsupported)
 }
 
 // ReadRange implements [Source].
@@ -292,7 +292,8 @@ func verifyAndSkipTo(resp *http.Response, version string, offset, length int64) 
 	// and strong afterward, so a version based on the time must stay valid once there is an ETag.
 	switch etag, byTime := strongETag(resp.Header), versionByTime(resp.Header, size); {
 	case size < 0 || etag == "" && byTime == "":
-		return fmt.Errorf("blob: the server's answer lacks the size or the version that its first had (Content-Encoding %q): it must send files as they are",
+		return fmt.Errorf("blob: the server's response lacks the size or version that its first response had (Content-Encoding %q): "+
+			"configure it to send files unmodified",
 			resp.Header.Get("Content-Encoding"))
 	case version != etag && version != byTime:
 		return ErrChanged

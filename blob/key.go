@@ -41,7 +41,7 @@ var keepChunksMarker = separator + strings.Repeat("k", maxNameAndVersion)
 // checkName returns an error that wraps fs.ErrInvalid if name is empty or too long.
 func checkName(name string) error {
 	if name == "" || len(name) > maxNameAndVersion {
-		return fmt.Errorf("%w: a name has 1 to %d bytes, not %d", fs.ErrInvalid, maxNameAndVersion, len(name))
+		return fmt.Errorf("%w: a file name must be 1 to %d bytes long, not %d", fs.ErrInvalid, maxNameAndVersion, len(name))
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func TestHTTPReadsFromNginx(t *testing.T) {
 	}
 	wantFile(t, blob.New("files", source("neither"), nil), "f", write(t, filepath.Join(dir, "neither", "f"), 1, 2*mib+1))
 	wantFile(t, blob.New("files", source("moved"), nil), "large", content(1, 2*mib+1))
-	for path, want := range map[string]string{"noranges": "turn ranges on", "neither": "neither a strong ETag nor Last-Modified"} {
+	for path, want := range map[string]string{"noranges": "turn ranges on", "neither": "a strong ETag or Last-Modified"} {
 		name := filepath.Join(dir, path, "huge")
 		write(t, name, 1, 0)
 		must(t, os.Truncate(name, 16*mib+1))

@@ -115,7 +115,8 @@ func getOrCreateCaches[V, C any](c *Cluster, name string, lacksBatchLoader bool,
 		}
 		typedSpec, ok := spec.(*cacheSpecOf[C])
 		if !ok {
-			c.tb.Fatalf("cachetest: cache %q has another type of keys, or values of another type than %T", name, *new(V))
+			c.tb.Fatalf("cachetest: cache %q already exists with a different key type, or with a value type other than %T: "+
+				"use the same types or a different name", name, *new(V))
 		}
 		return slices.Clone(typedSpec.caches)
 	}

@@ -80,7 +80,7 @@ func TestMistakesOfTestAreStillLogged(t *testing.T) {
 		cancel()
 		_ = c.Node(0).Leave(ended) // returns the context's error
 	})
-	if !strings.Contains(log, "MaxTTL") || strings.Count(log, "some stay behind") != 1 {
+	if !strings.Contains(log, "MaxTTL") || strings.Count(log, "could not be handed off") != 1 {
 		t.Errorf("the nodes warn:\n%s\nwant a line about MaxTTL, and one about the node that had no time to leave", log)
 	}
 }

@@ -389,7 +389,7 @@ func TestMisuseFailsTheTest(t *testing.T) {
 			`"rows" needs a loader`: func(tb testing.TB) {
 				cachetest.CachesBatch[string](cachetest.NewCluster(tb, 1), "rows", nil, nil)
 			},
-			"of another type than string": func(tb testing.TB) {
+			"a value type other than string": func(tb testing.TB) {
 				c := cachetest.NewCluster(tb, 1)
 				cachetest.Caches(c, "users", number, nil)
 				cachetest.Caches(c, "users", countingLoader(new(atomic.Int32)), nil)

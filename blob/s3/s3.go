@@ -85,7 +85,7 @@ var _ blob.SmallFileSource = (*source)(nil)
 
 // errNoSuchRange stands for status 416 (Range Not Satisfiable). S3 returns that status for a range
 // beyond the end of an object, and so for any range of an empty object.
-var errNoSuchRange = errors.New("s3: the object does not have the range")
+var errNoSuchRange = errors.New("s3: the requested range is beyond the end of the object")
 
 // Stat implements [blob.Source] with a request for the object's first byte. It does not use
 // HeadObject, whose errors do not distinguish a missing bucket from a missing key.

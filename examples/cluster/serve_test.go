@@ -133,8 +133,8 @@ func TestCommandsOfServe(t *testing.T) {
 	awaitPage(t, page, "the end of the pause", func(s statusPage) bool { return s.answers(paused) })
 	p.press("p", "paused node")
 	p.interrupt(0)
-	if log := p.stderr.String(); !strings.Contains(log, "node=3") || strings.Contains(log, "strangers") {
-		t.Errorf("want the log of node 3, and no word of strangers:\n%s", log)
+	if log := p.stderr.String(); !strings.Contains(log, "node=3") || strings.Contains(log, "outside the cluster") {
+		t.Errorf("want the log of node 3, and no refused traffic:\n%s", log)
 	}
 }
 

@@ -238,7 +238,7 @@ func (e *unreachedError) Error() string {
 	if len(e.errs) > 0 && !slices.ContainsFunc(e.errs, isFromNode) {
 		reasons = append(reasons, "check that the members run, and that these are the URLs that they give to NewNode, not their gossip addresses")
 	}
-	return "no member has served the client: " + strings.Join(reasons, "; ")
+	return "no cluster member handled the client's request: " + strings.Join(reasons, "; ")
 }
 
 // isFromNode reports whether the error of an attempt shows that a peercache node listens at the URL.

@@ -131,7 +131,7 @@ func (cs *Caches) dropClosed(closed *closedCache, numLost int64) {
 	closed.otherTypes.dropIf(func(*otherTypeStore) bool { return true })
 	if numLost > 0 {
 		cs.leftBehind.Add(numLost)
-		cs.cluster.Logger().Info("peercache: dropped the entries of a closed cache, which no peer has got",
+		cs.cluster.Logger().Info("peercache: dropped entries of a closed cache that had not been handed off to a peer",
 			"cache", closed.cfg.Name, "left_behind", numLost,
 			"fix", "to keep them, call Leave before Close")
 	}

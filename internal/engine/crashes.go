@@ -55,9 +55,9 @@ func (m *missPath) warnOfCrashes(routes []route) {
 		}
 	}
 	if n > 0 && m.cfg.HasLoader() && m.mayWarnOfCrash() {
-		m.cluster.Logger().Warn("peercache: two owners in a row broke off while they had a key, and this process loads it now: "+
-			"either they have crashed, or a firewall or proxy has reset their connections: "+
-			"if this process crashes too, the load is the likely cause: recover from panics in the loader's own goroutines, and limit the size of what it reads",
+		m.cluster.Logger().Warn("peercache: two owners in a row disconnected while handling a key, so this process is loading it: "+
+			"either they crashed, or a firewall or proxy reset their connections; "+
+			"if this process crashes too, suspect the loader: recover from panics in the goroutines that it starts, and limit how much it reads",
 			"cache", m.cfg.Name, "keys", keys, "count", n)
 	}
 }

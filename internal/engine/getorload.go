@@ -223,12 +223,14 @@ func (l *loader) refuseSoloCaller(caller *lease.Caller) error {
 	l.counters.localStripe().overloads.Add(1)
 	slots, hasUnstoredValues := l.leases.SoloSlotLimit(caller)
 	if hasUnstoredValues {
-		return fmt.Errorf("%w: the functions of GetOrLoad return values that are not stored for keys of cache %s, and %d of them run or wait for a permit: "+
-			"if the origin can take more, raise Options.MaxLoads, and the limit of the Limiter if there is one",
+		return fmt.Errorf("%w: cache %s does not store the values that GetOrLoad's functions return for some keys, "+
+			"and %d of these functions are already running or queued: "+
+			"if the origin can handle more, raise Options.MaxLoads, and the Limiter's limit if you use one",
 			ErrOverloaded, l.cfg.Name, slots)
 	}
-	return fmt.Errorf("%w: the functions of GetOrLoad return nothing to store for a key of cache %s, and %d of them run or wait for a permit: "+
-		"if the origin fails, set Options.ShareErrors; if the row is missing, list its error in Options.NotFound and set Options.NotFoundTTL",
+	return fmt.Errorf("%w: cache %s gets nothing to store from GetOrLoad's functions for this key, "+
+		"and %d of these functions are already running or queued: "+
+		"if the origin is failing, set Options.ShareErrors; if the row is missing, list its error in Options.NotFound and set Options.NotFoundTTL",
 		ErrOverloaded, l.cfg.Name, slots)
 }
 

@@ -80,8 +80,8 @@ func (ss *otherTypeStores) find(fingerprint uint64) *otherTypeStore {
 func (ss *otherTypeStores) findOrCreate(fingerprint uint64) *otherTypeStore {
 	o, isNew := ss.add(fingerprint)
 	if isNew {
-		ss.host.cluster.Logger().Info("peercache: a peer has another type of values or another Version, or only one of the two has a loader: "+
-			"keeping their values apart, as in each deploy that changes this", "cache", ss.host.cfg.Name)
+		ss.host.cluster.Logger().Info("peercache: a peer's cache has a different value type or Options.Version, or only one side has a loader: "+
+			"keeping their values separate, which is normal during a deploy that makes such a change", "cache", ss.host.cfg.Name)
 	}
 	return o
 }

@@ -62,8 +62,8 @@ func (m *missPath) loadUndecodable(ctx context.Context, keys []string, cause err
 // warnOfUndecodable logs a failure to decode a peer's value. The warnings are rate-limited.
 func (m *missPath) warnOfUndecodable(cause error) {
 	if m.codecWarnings.Allow() {
-		m.cluster.Logger().Warn("peercache: cannot decode a peer's value, and loads the key here: "+
-			"if a deploy has changed the Codec or a Marshal method, change Options.Version",
+		m.cluster.Logger().Warn("peercache: cannot decode a peer's value, so this process is loading the key itself: "+
+			"if a deploy changed the Codec or a Marshal method, change Options.Version",
 			"cache", m.cfg.Name, "err", cause)
 	}
 }

@@ -16,8 +16,8 @@ func (cs *Caches) WarnIfUnmatchable(cache string, keys []string, prefix string) 
 		return
 	}
 	if err := c.CheckTexts(keys, prefix); err != nil && c.unmatchableWarnings.Allow() {
-		cs.cluster.Logger().Warn("peercache: a client has removed a key or prefix that no key of the cache can have, so old values may stay: "+
-			"let the client make its texts with KeyText and KeyPrefix", "cache", cache, "err", err)
+		cs.cluster.Logger().Warn("peercache: a client removed a key or prefix that cannot match any key of this cache, so old values may remain: "+
+			"in the client, build keys with KeyText and prefixes with KeyPrefix", "cache", cache, "err", err)
 	}
 }
 

@@ -46,9 +46,9 @@ const reportTimeout = 50 * time.Millisecond
 
 // These errors explain in the log why entries were left behind.
 var (
-	errNoTime       = errors.New("the time is over: give Leave or Run more time")
+	errNoTime       = errors.New("time ran out: give Leave a later deadline, or raise NodeOptions.LeaveTimeout if you use Run")
 	errNoProgress   = errors.New("their next holders accepted nothing for 5 s")
-	errNoPeer       = errors.New("no other node stays")
+	errNoPeer       = errors.New("no other node remains to take them")
 	errRefused      = errors.New("their next holders have no such cache")
 	errTakesNoStale = errors.New("they are stale, and their next holders run an earlier release, which takes only fresh entries") // up to v0.2.0
 	errPeerFull     = errors.New("their next holders are full of hotter entries, or store nothing: " +
@@ -153,7 +153,7 @@ func (m *Mover) Leave(ctx context.Context) {
 		logger.Info("peercache: leaving: handed off entries", args...)
 		return
 	}
-	logger.Warn("peercache: leaving: handed off entries, but some stay behind, and will be loaded again", append(args, "left_behind", leftBehind, "why", cause)...)
+	logger.Warn("peercache: leaving: some entries could not be handed off, and will have to be loaded again", append(args, "left_behind", leftBehind, "why", cause)...)
 	m.reportLeftBehind(recipient, leftBehind)
 }
 

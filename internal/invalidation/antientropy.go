@@ -547,7 +547,7 @@ func (a *antiEntropy) sendSync(peer string, theirs VersionVector, bootstrap bool
 		case err != nil:
 			return nil, err
 		case resp.GetSync().GetDiffers() && !applied.abridged:
-			return nil, fmt.Errorf("%w: the peer refuses the digest of a request that has none", wire.ErrMalformed)
+			return nil, fmt.Errorf("%w: the peer reported a digest mismatch, but the request contained no digest", wire.ErrMalformed)
 		case resp.GetSync().GetDiffers():
 			needsFullSummary = true
 			continue

@@ -107,7 +107,7 @@ func (p *Protocol) ServeRelay(ctx context.Context, req *wire.Relay, peer string)
 		!req.GetForwarded() && len(list) != 1: // a caller must send exactly one
 		return &wire.Response{Status: wire.Status_BAD_REQUEST, Text: "the invalidations are malformed, or not for a relay"}
 	case !p.peers.View().IsMember(peer):
-		return &wire.Response{Status: wire.Status_BUSY, Text: "the sender is no member here"}
+		return &wire.Response{Status: wire.Status_BUSY, Text: "this node does not know the sender as a member"}
 	case slices.ContainsFunc(list, func(i *Invalidation) bool { return !p.IsPlausible(i.ID, peer) }):
 		return &wire.Response{Status: wire.Status_BEHIND}
 	case !req.GetForwarded():

@@ -90,8 +90,8 @@ func (c *urlConflicts) resolve() {
 			c.gossip.yieldURL() // in case the URL is this process's own
 		})
 		if now-conflict.noticedAt > int64(conflictWarnAfter) && len(current) <= logLimit && conflict.warnLimiter.Allow() {
-			c.gossip.logger.Warn("peercache: several live processes have one URL: only the one that answers there counts; "+
-				"give each process a URL of its own", "url", url)
+			c.gossip.logger.Warn("peercache: several running processes have the same URL, and only the one that answers at it is used: "+
+				"give each process its own URL", "url", url)
 		}
 	}
 	probes.Wait()

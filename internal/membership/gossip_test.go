@@ -167,7 +167,7 @@ func TestNewRejectsUnusableConfigs(t *testing.T) {
 		{"no port", func(c *Config) { c.Bind = "127.0.0.1" }, `"127.0.0.1"`},
 		{"nothing to advertise", func(c *Config) { c.Bind, c.Self.URL = "0.0.0.0:0", "http://0.0.0.0" }, "others cannot use it"},
 		{"link-local", func(c *Config) { c.Bind, c.Self.URL = ":0", "http://169.254.0.1" }, "link-local"},
-		{"URL elsewhere", func(c *Config) { c.Self.URL = "http://10.0.0.1" }, "another address than the node's gossip, 127.0.0.1: set NodeOptions.Gossip"},
+		{"URL elsewhere", func(c *Config) { c.Self.URL = "http://10.0.0.1" }, "a different IP address from the node's gossip address, 127.0.0.1: set NodeOptions.Gossip"},
 		{"long URL", func(c *Config) { c.Self.URL = "http://" + strings.Repeat("u", 249) }, "URL has 256 bytes"},
 		{"long cluster", func(c *Config) { c.Cluster = strings.Repeat("c", 244) }, "name has 244 bytes, at most 243"},
 	} {

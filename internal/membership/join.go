@@ -68,7 +68,8 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 		return result.err
 	case isAbsent(result.err) && isDelayed: // awaitSeeds logs what the process is waiting for
 	case isAbsent(result.err):
-		g.logger.Info("peercache: no seed is there yet: this node starts alone, and goes on trying", "seeds", seedNames(seeds))
+		g.logger.Info("peercache: no seed is up yet: this node is starting alone and will keep trying, "+
+			"which is normal for a cluster's first process", "seeds", seedNames(seeds))
 	default:
 		g.warnOfSeeds(seeds, result.err)
 	}
@@ -173,7 +174,8 @@ func isAbsent(err error) bool {
 // own gossip address: if that was guessed wrongly, so were the addresses at which the seeds listen.
 func (g *Gossip) warnOfSeeds(seeds []Seed, err error) {
 	if g.seedLog.Allow() {
-		g.logger.Warn("peercache: no seed answers: this node is alone, and goes on trying; seeds are the host:port of NodeOptions.Gossip of other nodes",
+		g.logger.Warn("peercache: no seed answers: this node is running alone and will keep trying; "+
+			"check that each seed is the host:port of another node's NodeOptions.Gossip",
 			"seeds", seedNames(seeds), "gossip", g.Addr(), "err", err)
 	}
 }

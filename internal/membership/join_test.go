@@ -110,7 +110,7 @@ func TestOtherClusterIsNotJoined(t *testing.T) {
 	if n != 0 || err == nil {
 		t.Fatalf("join of another cluster = %d, %v, want 0 and an error", n, err)
 	}
-	for _, word := range []string{a.Addr(), "another cluster", "NodeOptions.Cluster", "proxy"} {
+	for _, word := range []string{a.Addr(), "NodeOptions.Cluster is different", "proxy"} {
 		if !strings.Contains(err.Error(), word) {
 			t.Errorf("join of another cluster: %v, want it to say %q", err, word)
 		}
@@ -212,8 +212,8 @@ func TestFirstProcessStartsAloneWithoutWarning(t *testing.T) {
 		if err := start("a", 1).Enter(t.Context(), []Seed{{"10.0.0.2", DefaultPort}}); err != nil {
 			t.Fatal(err)
 		}
-		if len(log.with("no seed is there yet")) != 1 || len(log.with("WARN")) != 0 {
-			t.Errorf("logged %q, want that no seed is there yet, and no warning", log.with(""))
+		if len(log.with("no seed is up yet")) != 1 || len(log.with("WARN")) != 0 {
+			t.Errorf("logged %q, want that no seed is up yet, and no warning", log.with(""))
 		}
 	})
 }

@@ -99,7 +99,7 @@ func parseSeed(s string) (Seed, error) {
 		return Seed{}, notAddress(s)
 	}
 	if p, err := strconv.ParseUint(port, 10, 16); err != nil || p == 0 {
-		return Seed{}, fmt.Errorf("peercache: seed %q: its port is not 1 to 65535", s)
+		return Seed{}, fmt.Errorf("peercache: seed %q: the port must be a number from 1 to 65535", s)
 	}
 	return Seed{host, port}, nil
 }
@@ -108,8 +108,8 @@ func parseSeed(s string) (Seed, error) {
 func notAddress(seed string) error {
 	// An empty seed may come from an unset variable. If it were ignored, the process would run alone.
 	if seed == "" {
-		return errors.New(`peercache: seed "" is not a host:port: is its variable unset? To start the first process of a cluster, pass no seed, ` +
-			"as strings.Fields does for an empty text")
+		return errors.New("peercache: a seed is empty, perhaps because an environment variable is not set: " +
+			"to start a cluster's first process, pass no seeds (strings.Fields returns none for an empty string)")
 	}
 	return fmt.Errorf("peercache: seed %q is not a host:port: seeds are addresses of NodeOptions.Gossip of other nodes, such as 10.0.0.5:7946", seed)
 }

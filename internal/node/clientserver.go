@@ -59,8 +59,8 @@ func (s *clientServer) accept(hello *wire.Hello) (transport.Session, wire.Status
 		// Without a secret or TLS, peers identify themselves with a token that they learn from
 		// gossip. A client has no token, so it looks just like a stranger who comes in through a
 		// reverse proxy.
-		return nil, wire.Status_FORBIDDEN, "this node cannot tell clients from strangers: " +
-			"set NodeOptions.Secret or NodeOptions.TLS in the members and the client, or NodeOptions.Insecure in the members"
+		return nil, wire.Status_FORBIDDEN, "this node cannot authenticate clients: " +
+			"set NodeOptions.Secret or NodeOptions.TLS in both the members and the client, or NodeOptions.Insecure in the members"
 	case hello.GetCluster() != s.cluster:
 		return nil, wire.Status_WRONG_CLUSTER, fmt.Sprintf("this node is in cluster %q, not %q: set NodeOptions.Cluster", s.cluster, hello.GetCluster())
 	}
@@ -139,7 +139,7 @@ func (s *clientServer) startRemove(cache string, remove *wire.Remove, r transpor
 	}
 	cost := remove.Cost()
 	if !s.requestBytes.TryAcquire(cost) {
-		r.Respond(&wire.Response{Status: wire.Status_BUSY, Text: "too many requests of clients are under way"})
+		r.Respond(&wire.Response{Status: wire.Status_BUSY, Text: "too many client requests are in progress"})
 		return
 	}
 	r.Go(func(ctx context.Context, r transport.Reply) {

@@ -86,8 +86,8 @@ func (c *cluster) ExpectJoin() {
 	c.expectJoinOnce.Do(func() {
 		time.AfterFunc(joinWarningDelay, func() {
 			if c.discovery.isIdle() {
-				c.logger.Warn("peercache: the caches are used, and the node has not joined: it shares nothing with other processes: "+
-					"call Node.Join or Node.SetPeers, and check the error", "url", c.url)
+				c.logger.Warn("peercache: the caches are in use, but the node has not joined a cluster, so it shares nothing with other processes: "+
+					"call Node.Run, Node.Join or Node.SetPeers, and check the error", "url", c.url)
 			}
 		})
 	})
@@ -144,8 +144,8 @@ func (h *invalidationHost) CutOff(lost int) {
 func (h *invalidationHost) Reconnected(after time.Duration, hasDoubts bool) {
 	message := "peercache: this process is no longer cut off: values keep their TTL again"
 	if hasDoubts {
-		message = "peercache: this process is no longer cut off, but has not caught up with the peers that it had lost: " +
-			"it loads each value from before once more"
+		message = "peercache: this process is no longer cut off, but may have missed Removes from the peers that it lost: " +
+			"it will reload each previously cached value once"
 	}
 	h.work.Go(func() { h.logger.Info(message, "after", after.Round(time.Second)) })
 }

@@ -68,7 +68,7 @@ func (n *Node) checkGossipOptions() error {
 		return errors.New("peercache: GODEBUG=fips140=only forbids the encryption of gossip, which picks its own nonces: " +
 			"use fips140=on, or call SetPeers instead of Join")
 	case !hasKey && !n.opts.Insecure && !n.opts.GossipIsLocal:
-		return fmt.Errorf("peercache: gossip at %s can be reached by strangers, and NodeOptions.TLS does not protect it: "+
+		return fmt.Errorf("peercache: gossip at %s is open to anyone who can reach it, because NodeOptions.TLS does not protect gossip: "+
 			"set NodeOptions.Secret too, or call SetPeers instead of Join", n.opts.Gossip)
 	}
 	return nil

@@ -162,8 +162,9 @@ func (h *handshake) Refused(from string) {
 	total := h.numStrangers.Add(1)
 	if h.strangerLogLimiter.Allow() {
 		h.senders.work().Go(func() {
-			h.logger.Warn("peercache: refused strangers: if they are members, set the same NodeOptions.Cluster, Secret and TLS everywhere; "+
-				"if another service has had this address, change nothing",
+			h.logger.Warn("peercache: refused traffic from outside the cluster: "+
+				"if the senders should be members, set the same NodeOptions.Cluster, Secret and TLS in every process; "+
+				"if another service used this address before, you can ignore this",
 				"last", from, "n", total)
 		})
 	}

@@ -78,7 +78,8 @@ func (n *Node) depart(ctx context.Context, calledAt int64) error {
 	d.finish()
 
 	if lost := n.invalidations.Undelivered(); lost > 0 && expectsOthers {
-		n.logger.Warn("peercache: this node leaves with invalidations that no other process has got: others may go on serving the old values",
+		n.logger.Warn("peercache: this node is leaving with invalidations that no other process has received, "+
+			"so the others may keep serving the old values",
 			"url", n.self.URL, "n", lost, "fix", "check the seeds or peers, and repeat the Removes; a job that only removes keys should use Dial")
 	}
 	if n.rings.hasBeenActive() {

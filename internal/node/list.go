@@ -30,8 +30,8 @@ var errNotReached = errors.New("set NodeOptions.Serve, or have a server listen t
 func (n *Node) SetPeers(members []membership.Member) error {
 	// After Join or Leave, skip this check, so that startDiscovery reports that problem instead.
 	if n.opts.Secrets == nil && !n.opts.Insecure && n.discovery.isIdle() {
-		return errors.New("peercache: SetPeers: this node could not tell its peers from strangers: set NodeOptions.Secret or NodeOptions.TLS, " +
-			"or NodeOptions.Insecure if a firewall or the like keeps strangers away from the node's URL")
+		return errors.New("peercache: SetPeers: this node cannot authenticate its peers: set NodeOptions.Secret or NodeOptions.TLS, " +
+			"or set NodeOptions.Insecure if only trusted hosts can reach the node's URL")
 	}
 	// Hold the lock, so that a concurrent call does not return before the first has bound the URL.
 	n.setPeersLock <- struct{}{}
@@ -165,7 +165,7 @@ func (n *Node) monitorReachability() {
 		case !n.requests.HasReachedAnyPeer() || time.Duration(clock.Now()-began) < peerConnectTimeout:
 			return "", membership.ErrUnknown // it is too early to tell
 		}
-		return "peercache: no peer has reached this node at its URL: its keys are loaded by others", errNotReached
+		return "peercache: no peer has reached this node at its URL, so its peers have to load its keys themselves", errNotReached
 	}}
 	monitor.Start(n.ctx, n.work.Go)
 }

@@ -74,8 +74,8 @@ func completeUserConfig(c *tls.Config) (*tls.Config, error) {
 	case c.InsecureSkipVerify && !hasVerifyFunc:
 		return nil, errAnyServer
 	case c.GetConfigForClient != nil:
-		return nil, errors.New("peercache: NodeOptions.TLS has GetConfigForClient, which is not used: " +
-			"set GetCertificate and VerifyConnection for what changes")
+		return nil, errors.New("peercache: NodeOptions.TLS sets GetConfigForClient, which is not supported: " +
+			"to change certificates or trust at run time, use GetCertificate and VerifyConnection")
 	// The configuration is valid. A client must always present a certificate, and the remaining
 	// question is who verifies it.
 	case c.ClientCAs == nil,

@@ -72,7 +72,7 @@ func (e *httpError) fix() string {
 	case http.StatusMisdirectedRequest:
 		return "something rewrites the Host header: have the proxy pass it on, or make the node's URL the address behind the proxy"
 	case http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		return "a proxy finds no server behind it: start that before Join, or make the node's URL its own address"
+		return "a proxy cannot reach the server behind it: start that server before Join, or use the server's own address as the node's URL"
 	case http.StatusUpgradeRequired, http.StatusNotImplemented:
 		return "have proxies and middleware pass on the Upgrade and Connection headers, and let Node.Handler hijack the connection"
 	}
@@ -114,7 +114,7 @@ func fixFor(err error) string {
 		return ""
 	case isNotTLS,
 		strings.Contains(err.Error(), "HTTP response to HTTPS client"): // http.Transport has no error value for this
-		return "the server speaks no TLS: give the node an http URL"
+		return "the server does not use TLS: give the node an http URL"
 	case address.Refused(err):
 		return "set NodeOptions.Serve, or before Join, have a server listen there with Node.Handler mounted, on all interfaces; check the URL's port"
 	default:

@@ -27,7 +27,7 @@ var (
 
 	// errMismatch is the protocol error for a response that cannot belong to its request, such as
 	// an answer to a key that was not asked for.
-	errMismatch = fmt.Errorf("%w: the answer does not fit the request", wire.ErrMalformed)
+	errMismatch = fmt.Errorf("%w: the response does not match the request", wire.ErrMalformed)
 )
 
 // A Query asks a peer for the values of up to [wire.MaxKeys] keys of one cache. Callers embed it in

@@ -106,7 +106,7 @@ func NewSecrets(secret, alternate []byte, cluster, url string) (*Secrets, error)
 		return nil, nil
 	}
 	if len(secret) == 0 {
-		return nil, errors.New("peercache: NodeOptions.AlternateSecret without Secret: it is accepted in addition to that")
+		return nil, errors.New("peercache: NodeOptions.AlternateSecret is set, but Secret is not: set Secret too, or move the value there")
 	}
 	if bytes.Equal(secret, alternate) {
 		alternate = nil
@@ -127,7 +127,7 @@ func NewSecrets(secret, alternate []byte, cluster, url string) (*Secrets, error)
 		}
 		if why := weakness(candidate.secret); why != "" {
 			return nil, fmt.Errorf("peercache: NodeOptions.%s %s: "+
-				"take random ones, such as 'openssl rand -hex 32' prints", candidate.option, why)
+				"generate a random secret, for example with 'openssl rand -hex 32'", candidate.option, why)
 		}
 		d, err := derive(candidate.secret, cluster, wire.Protocol)
 		if err != nil {
@@ -357,7 +357,7 @@ func (t *credential) verify(state tls.ConnectionState) (url string, err error) {
 	case !ed25519.Verify(t.authority, c.RawTBSCertificate, c.Signature):
 		return "", errors.New("peercache: the peer's certificate comes from another secret, protocol or cluster")
 	case !slices.Equal(c.Subject.Organization, []string{t.cluster}):
-		return "", fmt.Errorf("peercache: the peer is of the cluster %.64q, this node of %q", c.Subject.Organization, t.cluster)
+		return "", fmt.Errorf("peercache: the peer belongs to cluster %.64q, but this node belongs to %q", c.Subject.Organization, t.cluster)
 	case c.Subject.CommonName == "":
 		return "", errors.New("peercache: the peer's certificate names no node")
 	}
@@ -377,7 +377,7 @@ func checkProtocol(state tls.ConnectionState) error {
 // that was derived from a secret. peerURL returns an error if the handshake is not complete.
 func peerURL(state tls.ConnectionState) (string, error) {
 	if !state.HandshakeComplete || state.NegotiatedProtocol != alpn || len(state.PeerCertificates) != 1 {
-		return "", errors.New("peercache: not a finished handshake of peers")
+		return "", errors.New("peercache: the connection has not completed a TLS handshake between peers")
 	}
 	return state.PeerCertificates[0].Subject.CommonName, nil
 }

@@ -92,8 +92,8 @@ func TestUnfitSecretsAreRefused(t *testing.T) {
 		{"passwordpassword", "", "NodeOptions.Secret repeats the same 8 bytes, at least 16 "},
 		{"hunter2hunter2hunter", "", "NodeOptions.Secret repeats the same 7 bytes, "},
 		{good, strings.Repeat(short, 3), "NodeOptions.AlternateSecret repeats the same 15 bytes, "},
-		{"", good, "NodeOptions.AlternateSecret without Secret"},
-		{"", short, "NodeOptions.AlternateSecret without Secret"},
+		{"", good, "NodeOptions.AlternateSecret is set, but Secret is not"},
+		{"", short, "NodeOptions.AlternateSecret is set, but Secret is not"},
 	} {
 		a, err := NewSecrets([]byte(c.secret), []byte(c.alternate), "c", hereURL)
 		if a != nil || err == nil || !strings.HasPrefix(err.Error(), "peercache: "+c.want) {

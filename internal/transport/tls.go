@@ -36,7 +36,7 @@ const (
 
 // errOtherSecret means that this process and a peer do not accept each other's secrets or
 // certificates, or that a process other than the expected one answered at the peer's URL.
-var errOtherSecret = errors.New("peercache: the peer differs in NodeOptions.Secret or NodeOptions.TLS, or is another node")
+var errOtherSecret = errors.New("peercache: the peer has a different NodeOptions.Secret or NodeOptions.TLS, or a different node answered at its URL")
 
 // IsStranger reports whether a request failed because this process and the peer do not accept each
 // other's secrets or certificates.

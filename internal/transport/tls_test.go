@@ -83,9 +83,9 @@ func TestStrangerGetsNoByteThrough(t *testing.T) {
 	}{
 		"another secret":                    {as: stranger, change: credulous, want: "another secret"},
 		"another cluster":                   {as: abroad, change: credulous, want: "another secret, protocol or cluster"},
-		"another cluster's name":            {change: with(naming(pkix.Name{CommonName: thereURL, Organization: []string{"d"}})), want: `the cluster ["d"], this node of "c"`},
-		"no cluster":                        {change: with(naming(pkix.Name{CommonName: thereURL})), want: "the cluster []"},
-		"two clusters":                      {change: with(naming(pkix.Name{CommonName: thereURL, Organization: []string{"d", "c"}})), want: `the cluster ["c" "d"]`},
+		"another cluster's name":            {change: with(naming(pkix.Name{CommonName: thereURL, Organization: []string{"d"}})), want: `belongs to cluster ["d"], but this node belongs to "c"`},
+		"no cluster":                        {change: with(naming(pkix.Name{CommonName: thereURL})), want: "belongs to cluster []"},
+		"two clusters":                      {change: with(naming(pkix.Name{CommonName: thereURL, Organization: []string{"d", "c"}})), want: `belongs to cluster ["c" "d"]`},
 		"another node":                      {change: with(naming(pkix.Name{CommonName: thereURL + "0", Organization: []string{cluster}})), want: "the node that answers for " + thereURL + " is ", only: "server"},
 		"no certificate":                    {change: func(c *tls.Config) { credulous(c); c.Certificates = nil }, want: "didn't provide a certificate", only: "client"},
 		"signed by itself":                  {change: with(sign(t, key, key, subject)), want: "another secret"},

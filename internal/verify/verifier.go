@@ -26,7 +26,7 @@ import (
 
 var (
 	errEntryChanged   = errors.New("the entry was removed or replaced during the load: try again")
-	errOtherTypeEntry = errors.New("it keeps the entry for processes with another type of values, and cannot load it")
+	errOtherTypeEntry = errors.New("the process holds this entry only for peers whose values have another type, and cannot load it")
 	errNoLoader       = errors.New("the cache has no loader, so there is no origin to compare with")
 )
 

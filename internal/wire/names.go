@@ -13,7 +13,7 @@ func IsName(name string) bool { return validName.MatchString(name) }
 // CheckCacheName returns an error that explains the rules if name is not a valid name for a cache.
 func CheckCacheName(name string) error {
 	if !IsName(name) {
-		return fmt.Errorf("peercache: %.80q is not the name of a cache, which has 1 to 64 of A-Z a-z 0-9 . _ -", name)
+		return fmt.Errorf("peercache: invalid cache name %.80q: use 1 to 64 ASCII letters, digits, dots, underscores or hyphens", name)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ func (r *Remove) Check() error {
 		r.GetClear() == (hasKeys || hasPrefix): // clear is combined with another, or none is set
 		return errors.New("a Remove needs exactly one of keys, prefix and clear")
 	case Fitting(r.GetKeys(), String) < len(r.GetKeys()):
-		return fmt.Errorf("keys that weigh more than %d", MaxKeys)
+		return fmt.Errorf("the keys do not fit into one message, which holds at most %d, or fewer if they are long", MaxKeys)
 	case hasPrefix:
 		return CheckKey(String(r.GetPrefix()))
 	}

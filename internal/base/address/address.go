@@ -126,14 +126,15 @@ func Normalize(raw string) (*url.URL, error) {
 	case !plainHost.MatchString(u.Hostname()):
 		// An HTTP client would send such a host in another spelling, or without its IPv6 zone. The
 		// node's handler would then conclude that the request is meant for another node.
-		return nil, fmt.Errorf("peercache: node URL %q: its host must be an address without a zone, or a name of A-Z a-z 0-9 . _ - "+
-			"(an international one in its xn-- form)", raw)
+		return nil, fmt.Errorf("peercache: node URL %q: the host must be an IP address without a zone, or a name of ASCII letters, digits, "+
+			"dots, underscores and hyphens (write an international name in its xn-- form)", raw)
 	}
 
 	// Check the port, and drop it if it is the default.
 	if p := u.Port(); p != "" {
 		if n, err := strconv.ParseUint(p, 10, 16); err != nil || n == 0 || p[0] == '0' {
-			return nil, fmt.Errorf("peercache: node URL %q: its port is not 1 to 65535: the URL is the node's identity, so name a port that is free", raw)
+			return nil, fmt.Errorf("peercache: node URL %q: the port must be a number from 1 to 65535: "+
+				"the URL identifies the node, so choose a free port yourself", raw)
 		}
 	}
 	if p := u.Port(); p == defaultPort || p == "" {
@@ -154,7 +155,8 @@ func Normalize(raw string) (*url.URL, error) {
 	if u.RawPath != "" || // the path has an unusual escaping
 		!plainPath.MatchString(u.Path) ||
 		u.Path != "" && u.Path != path.Clean(u.Path) { // it has an empty, "." or ".." element
-		return nil, fmt.Errorf("peercache: node URL %q: its path has more than A-Z a-z 0-9 / . _ ~ -", raw)
+		return nil, fmt.Errorf("peercache: node URL %q: the path may contain only ASCII letters, digits and the characters / . _ ~ -, "+
+			`and no segment may be empty, "." or ".."`, raw)
 	}
 	return u, nil
 }
@@ -176,7 +178,7 @@ func CheckHome(rawURL string, gossip netip.Addr) error {
 	if host, err := netip.ParseAddr(u.Hostname()); err == nil &&
 		host != gossip &&
 		!(host.IsLoopback() && gossip.IsLoopback()) {
-		return fmt.Errorf("peercache: node URL %q is at another address than the node's gossip, %s", rawURL, gossip)
+		return fmt.Errorf("peercache: node URL %q has a different IP address from the node's gossip address, %s", rawURL, gossip)
 	}
 	return nil
 }

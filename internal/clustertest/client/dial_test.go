@@ -64,7 +64,7 @@ func TestMembersLetInOnlyClientsWithTheirCredentials(t *testing.T) {
 	forged := &tls.Config{RootCAs: ours.RootCAs, ServerName: ours.ServerName, Certificates: theirs.Certificates}
 	wrongName := ours.Clone()
 	wrongName.ServerName = "other.test"
-	const differs, cannotTell = "NodeOptions.Secret or NodeOptions.TLS", "cannot tell clients from strangers"
+	const differs, cannotTell = "NodeOptions.Secret or NodeOptions.TLS", "cannot authenticate clients"
 	type client struct {
 		opts    options
 		refusal string // "" if it is let in
@@ -151,8 +151,8 @@ func TestReverseProxyLetsInOnlyClientsWithCredentials(t *testing.T) {
 		noUpgrades     bool
 		refusal        string
 	}{
-		"stranger":                     {refusal: "cannot tell clients from strangers"},
-		"stranger without upgrades":    {noUpgrades: true, refusal: "cannot tell clients from strangers"},
+		"stranger":                     {refusal: "cannot authenticate clients"},
+		"stranger without upgrades":    {noUpgrades: true, refusal: "cannot authenticate clients"},
 		"stranger without the secret":  {member: peercache.NodeOptions{Secret: []byte(secret)}, refusal: "NodeOptions.Secret"},
 		"the same without upgrades":    {member: peercache.NodeOptions{Secret: []byte(secret)}, noUpgrades: true, refusal: "has a secret or TLS"},
 		"job with the secret":          {member: peercache.NodeOptions{Secret: []byte(secret)}, client: peercache.NodeOptions{Secret: []byte(secret)}},

@@ -68,8 +68,8 @@ func TestClientRefusesInvalidArgumentsAndRemovesOtherKeys(t *testing.T) {
 		client := s.dial(s.urls[0])
 		s.change("k", 0, 1)
 		wantError(t, client.RemovePrefix(t.Context(), "c", ""), "Clear removes all keys")
-		wantError(t, client.Clear(t.Context(), ""), "not the name of a cache")
-		wantError(t, client.Remove(t.Context(), "c/d", "k"), "not the name of a cache")
+		wantError(t, client.Clear(t.Context(), ""), "invalid cache name")
+		wantError(t, client.Remove(t.Context(), "c/d", "k"), "invalid cache name")
 		if _, ok := s.caches[0].Peek("k"); !ok {
 			t.Error("an invalid call has removed the key")
 		}

@@ -35,7 +35,7 @@ func TestMemberWarnsOfClientsRemovalThatNoKeyCanMatch(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if got := log.Count("a client has removed", "cache=paths", "KeyText"); got != warnings {
+			if got := log.Count("a client removed", "cache=paths", "KeyText"); got != warnings {
 				t.Errorf("the log has %q, want %d warnings of clients", log.Lines(), warnings)
 			}
 			time.Sleep(2 * time.Minute)

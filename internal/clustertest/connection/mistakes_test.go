@@ -89,7 +89,7 @@ func TestUnreachableURLIsLoggedWithAdvice(t *testing.T) {
 		"forbidden":       {"http://127.0.0.1:8001", answer(403, "no"), []string{"403", "without a login"}},
 		"redirect":        {"http://127.0.0.1:8001", answer(302, "go"), []string{"302", "https://login.example/"}},
 		"other program":   {"http://127.0.0.1:8001", answer(200, "hello"), []string{"200", "mount Node.Handler"}},
-		"dead proxy":      {"http://127.0.0.1:8001", answer(502, "bad gateway"), []string{"502", "no server behind it"}},
+		"dead proxy":      {"http://127.0.0.1:8001", answer(502, "bad gateway"), []string{"502", "cannot reach the server behind it"}},
 		"TLS server":      {"http://127.0.0.1:8001", answer(400, "Client sent an HTTP request to an HTTPS server."), []string{"https URL"}},
 		"server no TLS":   {"https://127.0.0.1:8001", answer(200, ""), []string{"http URL"}},
 		"refused upgrade": {"http://127.0.0.1:8001", withoutUpgrade, []string{"Upgrade and Connection headers"}},
@@ -309,7 +309,7 @@ func TestWrongSeedAddressesAreLogged(t *testing.T) {
 		later  string // logged within 10 s
 	}{
 		"port of a URL": {[]string{"127.0.0.2:8001"}, "WARN", "not of a URL"},
-		"none exists":   {[]string{"127.0.0.2:7946", "127.0.0.3:7946"}, "INFO peercache: no seed is there yet", "no process listens there"},
+		"none exists":   {[]string{"127.0.0.2:7946", "127.0.0.3:7946"}, "INFO peercache: no seed is up yet", "no process listens there"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -35,7 +35,7 @@ func TestStrangersPacketsFillNoLog(t *testing.T) {
 		_, _ = conn.Write(labeled(n.Cluster(), fmt.Sprint("\x01without the key ", i)))
 		clustertest.Eventually(t, "both are counted", func() bool { return n.Stats().Strangers == i+2 })
 	}
-	clustertest.Eventually(t, "the log names the address", func() bool { return log.Count("strangers", conn.LocalAddr().String()) == 1 })
+	clustertest.Eventually(t, "the log names the address", func() bool { return log.Count("outside the cluster", conn.LocalAddr().String()) == 1 })
 	if lines := log.Lines(); len(lines) != 1 {
 		t.Errorf("%d lines for 100 packets, want 1: %q", len(lines), lines)
 	}

@@ -205,7 +205,7 @@ func TestNewNodeRefusesUnsafeSecretOptions(t *testing.T) {
 		"no secret, private address": {"http://10.0.0.5:8080", peercache.NodeOptions{}, "NodeOptions.Secret"},
 		"gossip for all":             {"http://127.0.0.1:8080", peercache.NodeOptions{Gossip: "0.0.0.0:7946"}, "NodeOptions.Insecure"},
 		"a password":                 {"http://10.0.0.5:8080", peercache.NodeOptions{Secret: []byte("hunter2")}, "at least 16"},
-		"only the alternate":         {"http://127.0.0.1:8080", peercache.NodeOptions{AlternateSecret: secretA}, "without Secret"},
+		"only the alternate":         {"http://127.0.0.1:8080", peercache.NodeOptions{AlternateSecret: secretA}, "but Secret is not"},
 		"short alternate":            {"http://127.0.0.1:8080", peercache.NodeOptions{Secret: secretA, AlternateSecret: []byte("x")}, "AlternateSecret"},
 		"secret":                     {"http://10.0.0.5:8080", peercache.NodeOptions{Secret: secretA}, ""},
 		"insecure":                   {"http://10.0.0.5:8080", peercache.NodeOptions{Insecure: true}, ""},

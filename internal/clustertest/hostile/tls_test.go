@@ -157,7 +157,7 @@ func TestNodeWithOtherTLSGetsNothing(t *testing.T) {
 				return logs[0].Count("no connection to peer", "NodeOptions.TLS") > 0 && logs[1].Count("no connection to peer", "NodeOptions.TLS") > 0
 			})
 			clustertest.Eventually(t, "the stranger is counted and logged", func() bool {
-				return owner.Stats().Strangers > 0 && logs[0].Count("refused strangers", "TLS") == 1
+				return owner.Stats().Strangers > 0 && logs[0].Count("outside the cluster", "TLS") == 1
 			})
 		})
 	}

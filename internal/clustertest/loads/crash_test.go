@@ -15,7 +15,7 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-const crashWarning = "two owners in a row broke off"
+const crashWarning = "two owners in a row disconnected"
 
 // A crashTrial has a cluster whose first process gets keys. The next two own them, in that order, and the two after them own others.
 type crashTrial struct {

@@ -150,7 +150,7 @@ func TestOtherClusterOnReusedAddressIsLeftAlone(t *testing.T) {
 		for i := range 200 {
 			clustertest.WantValue(t, a.Cache, fmt.Sprint("key-", i))
 		}
-		clustertest.Eventually(t, "a tries to reconnect to the failed member's address", func() bool { return log.Count("strangers") > 0 })
+		clustertest.Eventually(t, "a tries to reconnect to the failed member's address", func() bool { return log.Count("outside the cluster") > 0 })
 		if !clustertest.HavePeers(1, a, other)() {
 			t.Errorf("peers are %v and %v, want separate clusters", a.Peers(), other.Peers())
 		}

@@ -229,7 +229,7 @@ func TestFailedJoinFreesTheServedPort(t *testing.T) {
 
 	addr = testport.Addr()
 	stranger := newServing(t, "http://"+addr, peercache.NodeOptions{Insecure: true})
-	wantError(t, stranger.Join(t.Context(), gossip), "another secret")
+	wantError(t, stranger.Join(t.Context(), gossip), "a different secret")
 	occupy(t, addr)
 }
 
@@ -272,7 +272,7 @@ func TestServeRefusesWithTheCure(t *testing.T) {
 	addr := testport.Addr()
 	wantError(t, newServing(t, "http://"+addr, peercache.NodeOptions{Gossip: addr}).Join(t.Context()), "the same port")
 	_, err := peercache.NewNode("http://127.0.0.1:0", &peercache.NodeOptions{Serve: true})
-	wantError(t, err, "name a port")
+	wantError(t, err, "choose a free port")
 }
 
 func TestServeListensAnywhereIfURLIsTranslated(t *testing.T) {

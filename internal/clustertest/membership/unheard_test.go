@@ -13,7 +13,7 @@ import (
 	"github.com/peercache/peercache/internal/clustertest"
 )
 
-const unheardWarning = "invalidations that no other process has got"
+const unheardWarning = "invalidations that no other process has received"
 
 func TestLeaveWarnsOfInvalidationsThatNobodyGot(t *testing.T) {
 	const own, nowhere = "127.0.0.1:7001", "127.0.0.1:7002"

@@ -68,18 +68,18 @@ const (
 
 // These errors describe what a failed dial found at the other end.
 var (
-	ErrOtherSecret = errors.New("it has another secret, or only one of the two has any: set the same NodeOptions.Secret everywhere")
+	ErrOtherSecret = errors.New("it uses a different secret, or only one side has a secret: set the same NodeOptions.Secret in every process")
 	errNotGossip   = errors.New("it does not speak gossip: its port must be that of NodeOptions.Gossip, not of a URL")
-	errHungUp      = errors.New("it closed the connection: either it is in another cluster than NodeOptions.Cluster says, " +
-		"or a proxy whose backend is not up")
+	errHungUp      = errors.New("it closed the connection: either its NodeOptions.Cluster is different, " +
+		"or it is a proxy whose backend is down")
 	ErrAbsent = errors.New("no process listens there")
 
 	// errOtherCluster wraps errHungUp when the other side is known to be in another cluster.
 	errOtherCluster = fmt.Errorf("%w", errHungUp)
 
 	// errSilent and errStranger are the ways in which the handshake fails on the server's side.
-	errSilent   = errors.New("the connection ended before it showed who has opened it")
-	errStranger = errors.New("the peer is not of this cluster")
+	errSilent   = errors.New("the connection ended before the other side identified itself")
+	errStranger = errors.New("the peer does not belong to this cluster")
 )
 
 // AnswerIn returns the cause of a failed dial if that cause shows that the other machine was
@@ -109,11 +109,11 @@ func newCredentials(cluster string, boot uint64, keys [][]byte) (*credentials, e
 	for _, key := range keys {
 		block, err := aes.NewCipher(key)
 		if err != nil {
-			return nil, fmt.Errorf("peercache: keys of gossip: %w", err)
+			return nil, fmt.Errorf("peercache: setting up gossip encryption: %w", err)
 		}
 		gcm, err := cipher.NewGCM(block)
 		if err != nil {
-			return nil, fmt.Errorf("peercache: keys of gossip: %w", err)
+			return nil, fmt.Errorf("peercache: setting up gossip encryption: %w", err)
 		}
 		c.ciphers = append(c.ciphers, gcm)
 		// Derive a separate key for proofs, so that no key serves two purposes.

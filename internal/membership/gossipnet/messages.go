@@ -149,5 +149,5 @@ func readHead(r io.Reader) ([]byte, error) {
 			return head, nil
 		}
 	}
-	return nil, errors.New("peercache: the peer sends by gossip what no process of a cluster sends")
+	return nil, errors.New("peercache: the peer sent a gossip message that no cluster member would send")
 }

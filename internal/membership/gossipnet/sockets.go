@@ -466,7 +466,7 @@ func ParseAddr(addr string) (netip.AddrPort, error) {
 func checkAddr(a netip.Addr) error {
 	switch {
 	case a.IsUnspecified():
-		return fmt.Errorf("%s means any address, not one", a)
+		return fmt.Errorf("%s is a wildcard address", a)
 	case a.IsMulticast():
 		return fmt.Errorf("%s is a multicast address", a)
 	case a.IsLinkLocalUnicast() || a.Zone() != "":

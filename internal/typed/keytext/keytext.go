@@ -28,9 +28,10 @@ import (
 const emptyText = "%"
 
 var (
-	errEscape    = errors.New(`"%" begins neither %2F nor %25`)
+	errEscape    = errors.New(`"%" must be part of the escape %2F or %25`)
 	errSpelling  = errors.New("no key is spelled that way")
-	errAmbiguous = errors.New("its text is that of another key: UnmarshalText must undo MarshalText, so that == holds, which pointers in a key prevent")
+	errAmbiguous = errors.New("its text parses back to another key: UnmarshalText must undo MarshalText and restore an equal (==) key, " +
+		"which normally fails if the key contains pointers")
 )
 
 // A Format converts keys of type K to and from their texts. It is safe for concurrent use.
