@@ -6,13 +6,24 @@
 groups:
   - name: peercache
     rules:
+      # A series that is pushed, as by OpenTelemetry, gets no staleness marker when its process ends, so Prometheus keeps returning
+      # its last value for five minutes. This rule lists the labels of the series without a sample in 75 seconds, which is a little
+      # more than OpenTelemetry's default interval. Scraped targets, which have the metric "up", do get markers.
+      #
+      # Every rule and panel that reads a gauge leaves these series out. An alert that a single sample must not raise also has to
+      # wait for longer than 75 seconds.
+      - record: peercache:ended_series
+        expr: >-
+          group without () ({__name__=~"peercache_.+", le=""} unless last_over_time({__name__=~"peercache_.+", le=""}[75s]))
+          unless on (job, instance) up
+
       # Processes whose members have just changed do not count: during a deploy, one is scraped before a change and the
       # next one after it.
       - alert: PeercacheProcessesDisagree
         expr: >-
           count by (job, namespace) (count_values by (job, namespace)
-          ("ring", peercache_ring_hash != 0 unless changes(peercache_ring_hash[5m]) > 0)) > 1
-        for: 1m
+          ("ring", peercache_ring_hash != 0 unless changes(peercache_ring_hash[5m]) > 0 unless peercache:ended_series)) > 1
+        for: 90s
         labels: {severity: warning}
         annotations:
           summary: Processes of {{ $labels.job }} disagree about the owners of keys
@@ -20,16 +31,17 @@ groups:
             They know {{ $value }} different sets of members, so that keys are loaded several times. Look for processes
             that have not joined, or cannot reach the gossip port of others. Their logs name the cause.
 
-      # A call gives up waiting after 2 seconds. A process that hangs or has vanished stops being a member in less than the minute
-      # that the alert waits. The last clause is for processes with a release up to v0.4.0, which lack the first metric. It also
+      # A call gives up waiting after 2 seconds. A process that hangs or has vanished stops being a member in less than the time
+      # that the alert waits. The third clause is for processes with a release up to v0.4.0, which lack the first metric. It also
       # fires for ten minutes after a machine has vanished.
       - alert: PeercacheInvalidationsLate
         expr: >-
-          peercache_invalidations_unacknowledged_seconds > 2
+          (peercache_invalidations_unacknowledged_seconds > 2
           or peercache_invalidations_lag_seconds > 5
           or (peercache_invalidations_pending > 0 and increase(peercache_invalidations_partial_total[10m]) > 0
-          unless peercache_invalidations_unacknowledged_seconds)
-        for: 1m
+          unless peercache_invalidations_unacknowledged_seconds))
+          unless peercache:ended_series
+        for: 90s
         labels: {severity: critical}
         annotations:
           summary: A process of {{ $labels.job }} may serve values that were removed or replaced
@@ -50,7 +62,7 @@ groups:
             RemovePrefix and Clear name it. Look for a firewall, a changed address or a lack of CPU time, or stop that process.
 
       - alert: PeercacheCutOff
-        expr: peercache_cut_off_seconds > 30
+        expr: peercache_cut_off_seconds > 30 unless peercache:ended_series
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has lost all its peers"
@@ -76,9 +88,9 @@ groups:
         expr: >-
           max_over_time(peercache_loads_failing_seconds[5m]) > 0
           and on (job, namespace, cache)
-          sum by (job, namespace, cache) (rate(peercache_loads_total{result="error"}[5m]) and peercache_loads_total
+          sum by (job, namespace, cache) (rate(peercache_loads_total{result="error"}[5m]) and peercache_loads_total unless peercache:ended_series
           unless ignoring (result) max_over_time(peercache_loads_failing_seconds[5m]) > 0)
-          / sum by (job, namespace, cache) (rate(peercache_loads_total[5m]) and peercache_loads_total
+          / sum by (job, namespace, cache) (rate(peercache_loads_total[5m]) and peercache_loads_total unless peercache:ended_series
           unless ignoring (result) max_over_time(peercache_loads_failing_seconds[5m]) > 0) <= 0.05
 
       # The alert waits as long as the rule above looks back, so that loads from before an outage cannot accuse a process.
@@ -102,10 +114,11 @@ groups:
         annotations:
           summary: Cache {{ $labels.cache }} of {{ $labels.job }} turns requests away
           description: >-
-            {{ $value | humanize }} keys per second are refused. Their callers time out, or get ErrOverloaded. There are two causes, which
+            {{ $value | humanize }} keys per second are refused. Their callers time out, or get ErrOverloaded. There are three causes, which
             an open status page tells apart. If loads wait too long for the limit of MaxLoads or a Limiter, look at their duration
             first: the origin may be slow, or the processes get too little CPU time. If too many callers of GetOrLoad wait for one key
             whose functions return nothing to store, set ShareErrors if the origin fails, or NotFound and NotFoundTTL if a row is missing.
+            If the loads of a key hang, which the log reports too, make the loader return when its context ends.
 
       # Expired answers alone are no fault: with StaleFor, a key that is read less than once in its TTL always gets one. But beside
       # failing loads, any suffices: most old answers come from a peer or after a wait, and those count as misses.
@@ -126,7 +139,7 @@ groups:
             the callers. If a few keys always fail, let the loader return ErrNotFound for them, or list their error in NotFound.
 
       - alert: PeercachePeerNotAsked
-        expr: peercache_breakers_open > 0
+        expr: peercache_breakers_open > 0 unless peercache:ended_series
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -137,7 +150,7 @@ groups:
 
       # The hash is 0 in a process that is no active member. The second clause leaves out a process that has left, which has no peers.
       - alert: PeercacheProcessCannotJoin
-        expr: peercache_ring_hash == 0 and peercache_peers > 0
+        expr: peercache_ring_hash == 0 and peercache_peers > 0 unless peercache:ended_series
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -147,7 +160,7 @@ groups:
             has that URL. Its log and the status page name the cause: look for a firewall or a login in front of the port for peers.
 
       - alert: PeercacheAddressShared
-        expr: peercache_url_conflicts > 0
+        expr: peercache_url_conflicts > 0 unless peercache:ended_series
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -61,20 +61,26 @@ func read(t *testing.T, name string) string {
 
 func TestAlertsFireWhenTheyShould(t *testing.T) {
 	promtool(t, "check", "rules", "alerts.yml")
-	promtool(t, "test", "rules", "alerts_test.yml")
+	promtool(t, "test", "rules", "alerts_test.yml", "alerts_pushed_test.yml")
+}
+
+// A panel is a part of dashboard.json.
+type panel struct {
+	Title   string
+	Targets []struct{ Expr string }
+}
+
+func readPanels(t *testing.T) []panel {
+	t.Helper()
+	var dashboard struct{ Panels []panel }
+	if err := json.Unmarshal([]byte(read(t, "dashboard.json")), &dashboard); err != nil {
+		t.Fatal(err)
+	}
+	return dashboard.Panels
 }
 
 // The queries of the dashboard are checked as if they were rules.
 func TestQueriesOfDashboardAreValid(t *testing.T) {
-	var dashboard struct {
-		Panels []struct {
-			Title   string
-			Targets []struct{ Expr string }
-		}
-	}
-	if err := json.Unmarshal([]byte(read(t, "dashboard.json")), &dashboard); err != nil {
-		t.Fatal(err)
-	}
 	type rule struct {
 		Record string `json:"record"`
 		Expr   string `json:"expr"`
@@ -84,7 +90,7 @@ func TestQueriesOfDashboardAreValid(t *testing.T) {
 		Rules []rule `json:"rules"`
 	}
 	var groups []group
-	for _, p := range dashboard.Panels {
+	for _, p := range readPanels(t) {
 		g := group{Name: p.Title}
 		for _, target := range p.Targets {
 			if strings.Count(target.Expr, `job=~"$job", namespace=~"$namespace"`) != strings.Count(target.Expr, "peercache_") {

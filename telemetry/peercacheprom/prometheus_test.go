@@ -149,7 +149,7 @@ type server struct{ url string }
 func startPrometheus(t *testing.T, program string, clusters ...[]string) server {
 	t.Helper()
 	dir := t.TempDir()
-	alerts := regexp.MustCompile(`for: \d+m`).ReplaceAllString(read(t, "alerts.yml"), "for: 0s")
+	alerts := regexp.MustCompile(`for: \d+[ms]`).ReplaceAllString(read(t, "alerts.yml"), "for: 0s")
 	alerts = regexp.MustCompile(`\[\d+m\]`).ReplaceAllString(alerts, "[5s]")
 	var jobs []string
 	for i, targets := range clusters {

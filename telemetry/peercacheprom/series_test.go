@@ -82,7 +82,6 @@ type alertCheck struct {
 // checkAlerts has promtool evaluate alerts.yml on the series. The scrapes must have ended.
 func (s *scrapes) checkAlerts(t *testing.T, checks []alertCheck) {
 	t.Helper()
-	type object = map[string]any
 	var input, queries []object
 	for name, values := range s.series {
 		input = append(input, object{"series": name, "values": s.notation(values)})
@@ -96,6 +95,15 @@ func (s *scrapes) checkAlerts(t *testing.T, checks []alertCheck) {
 			c.ignored, (c.to - c.from).Seconds(), c.when)
 		queries = append(queries, object{"expr": query, "eval_time": fmt.Sprintf("%.0fs", c.to.Seconds()), "exp_samples": want})
 	}
+	testRules(t, input, queries)
+}
+
+// An object is a mapping in a test file of promtool.
+type object = map[string]any
+
+// testRules has promtool evaluate alerts.yml on the input series, and then check the results of the queries.
+func testRules(t *testing.T, input, queries []object) {
+	t.Helper()
 	rules, err := filepath.Abs("alerts.yml")
 	if err != nil {
 		t.Fatal(err)

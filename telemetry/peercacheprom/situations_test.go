@@ -253,10 +253,10 @@ func TestHealthyServiceRaisesNothing(t *testing.T) { testSituations(t, healthySi
 
 func TestFaultIsNamedByItsCauseUntilItEnds(t *testing.T) { testSituations(t, faultySituations) }
 
-// The metrics do not tell trouble at the origin from bad keys, so these alerts must name both causes.
+// The metrics do not tell trouble at the origin from bad keys, so these alerts must name each cause.
 func TestAlertsNameFixesForBadKeys(t *testing.T) {
 	for alert, wants := range map[string][]string{
-		"PeercacheOverloaded":  {"MaxLoads", "ShareErrors", "NotFound and NotFoundTTL"},
+		"PeercacheOverloaded":  {"MaxLoads", "ShareErrors", "NotFound and NotFoundTTL", "loads of a key hang"},
 		"PeercacheServesStale": {"origin", "a few keys always fail", "NotFound"},
 	} {
 		_, rule, _ := strings.Cut(read(t, "alerts.yml"), "alert: "+alert)
