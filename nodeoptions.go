@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/internal/base/address"
+	"github.com/peercache/peercache/internal/base/defaultlog"
 	"github.com/peercache/peercache/internal/membership"
 	"github.com/peercache/peercache/internal/transport"
 	"github.com/peercache/peercache/internal/wire"
@@ -229,7 +230,8 @@ type NodeOptions struct {
 	// hits. Default none.
 	Tracer Tracer
 
-	// Logger receives the log of the node and its caches. Default slog.Default().
+	// Logger receives the log of the node and its caches. Default slog.Default(), even if the
+	// program replaces that later.
 	//
 	// At level Info, the node reports processes that join, leave, fail or come back. Warnings
 	// report mistakes in the setup, and say how to fix them. Most are repeated once a minute until
@@ -305,7 +307,7 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 		return o, nil, errors.New("peercache: NodeOptions.Network needs Dial, Listen and ListenPacket")
 	}
 	if o.Logger == nil {
-		o.Logger = slog.Default()
+		o.Logger = defaultlog.New()
 	}
 	return o, secrets, nil
 }
