@@ -69,6 +69,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache/consistenthash"
+	"github.com/peercache/peercache/internal/base/memlimit"
 	"github.com/peercache/peercache/internal/engine"
 	"github.com/peercache/peercache/internal/statusreport"
 	"github.com/peercache/peercache/internal/store"
@@ -126,6 +127,7 @@ type Cache[V any] struct {
 	log      *cachelog.Log
 	core     *engine.Cache    // handles misses, writes and requests from peers
 	verifier *verify.Verifier // implements Verify and Options.VerifyEvery
+	claim    *memlimit.Claim  // nil if the cache needs none (see claimMemory)
 	node     *Node            // Options.Node; nil if the cache serves only this process
 	client   *Client          // Options.Client; nil unless the cache belongs to a job
 	keys     keyType          // describes the keys of a Keyed cache; zero for plain strings
@@ -213,6 +215,7 @@ func newCache[V any](name string, opts *Options, keys keyType, load loaders.Load
 	} else if c.client == nil {
 		statusreport.AddWithoutNode(c, (*Cache[V]).forStatusPage)
 	}
+	c.claimMemory(cfg.MaxBytes)
 	return c
 }
 
@@ -572,7 +575,9 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 		return // a cache with a Client never stores anything
 	}
 	c.log.SetMaxBytes(maxBytes)
-	c.core.Resize(cacheLimit(c.node, maxBytes))
+	limit := cacheLimit(c.node, maxBytes)
+	c.core.Resize(limit)
+	c.claim.Set(limit, loggerOf(c.node))
 }
 
 // Close shuts down the cache in this process, and frees its name on the node. Waiting callers and
@@ -591,6 +596,7 @@ func (c *Cache[V]) Close() {
 	if c.node != nil {
 		c.node.openCaches.Remove(c.core)
 	}
+	c.claim.Release()
 	c.verifier.Stop()
 	c.core.Close()
 }

@@ -56,7 +56,7 @@ type Node struct {
 }
 
 // NewNode returns a node that its peers reach at rawURL, such as "http://10.0.0.5:7947". opts may
-// be nil. NewNode does no I/O.
+// be nil. NewNode does not use the network.
 //
 // rawURL is an http or https URL, with an optional port and path. It identifies the process in the
 // cluster. NewNode normalizes it, so different spellings of one URL mean the same process. If it
@@ -91,6 +91,7 @@ func NewNode(rawURL string, opts *NodeOptions) (*Node, error) {
 	if o.MaxBytes > 0 {
 		n.memory = store.NewPool(o.MaxBytes)
 	}
+	n.claimMemory()
 	return n, nil
 }
 

@@ -310,6 +310,10 @@ func (c *Cluster) startNode() int {
 	return i
 }
 
+// SimulatesProcess is a marker method that the library looks for on a node's log handler. It keeps
+// the node from comparing its caches with the memory limit of the test's container.
+func (nodeHandler) SimulatesProcess() {}
+
 // newServer returns an HTTP server that counts its activity in c.handlers, under the given name. A
 // connection counts until it is closed or hijacked, and a handler counts until it returns.
 func (c *Cluster) newServer(name string, h http.Handler, logger *slog.Logger) *http.Server {

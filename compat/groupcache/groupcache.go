@@ -288,6 +288,8 @@ func (g *Group) attachNode(node *peercache.Node) {
 	if node == nil || g.shared.Load() != nil {
 		return
 	}
+	// Switch the local cache off first, or the two would count twice against the container's memory.
+	g.local.Resize(-1)
 	shared := g.newCache(node)
 
 	// Repeat the earlier removals in the shared cache. If there are any, the node is new and has no
@@ -300,7 +302,6 @@ func (g *Group) attachNode(node *peercache.Node) {
 	}
 	g.pendingRemoves = nil
 	g.shared.Store(shared)
-	g.local.Resize(-1) // store nothing from now on
 }
 
 // validName matches the names that peercache accepts for a cache.

@@ -1,0 +1,151 @@
+// Package memlimit warns if full caches would take more memory than the process's container allows.
+// The kernel kills such a process, which then has no chance to say why.
+//
+// Each cache, or each node whose caches share a limit, registers its MaxBytes as a [Claim] in the
+// process's [Ledger]. The ledger compares their sum with the limit of the control group.
+package memlimit
+
+import (
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"runtime"
+	"runtime/metrics"
+	"sync"
+	"sync/atomic"
+)
+
+const (
+	// overhead is the ratio of a busy process's memory to the heap size at which Go collects
+	// garbage. It gives the 2.5 times MaxBytes that docs/benchmarks.md reports for GOGC=100.
+	overhead = 1.25
+
+	// usableShare is the share of a container's memory that docs/sizing.md recommends as GOMEMLIMIT.
+	usableShare = 0.9
+
+	// maxClaim caps a claim, so that sums cannot overflow if MaxBytes is math.MaxInt64 (arbitrary).
+	maxClaim = 1 << 44
+)
+
+// Process is the ledger of this process. Only tests replace it.
+var Process = NewLedger(os.DirFS("/"))
+
+// A Ledger adds up the memory that caches may use. It is safe for concurrent use.
+type Ledger struct {
+	root       fs.FS
+	firstLimit func() int64 // the limit of the control group when it was first needed
+	warned     atomic.Bool
+
+	mu     sync.Mutex // guards the fields below, and Claim.bytes
+	claims map[Name]*Claim
+	total  int64 // the sum of claims
+}
+
+// A Name identifies a claim. Cluster is empty for a cache without a node, and Cache is empty for
+// the limit that a node's caches share.
+type Name struct{ Cluster, Cache string }
+
+// NewLedger returns an empty ledger that finds /proc and /sys in root.
+func NewLedger(root fs.FS) *Ledger {
+	return &Ledger{
+		root: root, claims: make(map[Name]*Claim),
+		firstLimit: sync.OnceValue(func() int64 { return cgroupLimit(root) }),
+	}
+}
+
+// A Claim is the memory that one cache or node may use. The methods of a nil Claim do nothing.
+type Claim struct {
+	ledger *Ledger
+	name   Name
+	bytes  int64
+}
+
+// NewClaim adds a claim of 0 bytes to l. It counts until it is released or owner is garbage
+// collected. It replaces any claim with the same name, because a program that creates the same
+// cache again and again, as tests do, has usually dropped the earlier ones.
+func NewClaim[T any](l *Ledger, owner *T, name Name) *Claim {
+	c := &Claim{ledger: l, name: name}
+	runtime.AddCleanup(owner, (*Claim).Release, c)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if old := l.claims[name]; old != nil {
+		l.total -= old.bytes
+	}
+	l.claims[name] = c
+	return c
+}
+
+// Set changes the claim to maxBytes, where a negative number means 0. If the claims then do not fit
+// into the container, it logs a warning, but only once for each ledger.
+func (c *Claim) Set(maxBytes int64, logger *slog.Logger) {
+	if c == nil {
+		return
+	}
+	if total, grew := c.resize(min(max(maxBytes, 0), maxClaim)); grew {
+		c.ledger.check(total, logger)
+	}
+}
+
+// resize changes the claim, unless it was released or replaced, and returns the ledger's total.
+func (c *Claim) resize(bytes int64) (total int64, grew bool) {
+	l := c.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.claims[c.name] != c {
+		return l.total, false
+	}
+	grew = bytes > c.bytes
+	l.total += bytes - c.bytes
+	c.bytes = bytes
+	return l.total, grew
+}
+
+// Release ends the claim.
+func (c *Claim) Release() {
+	if c == nil {
+		return
+	}
+	l := c.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.claims[c.name] == c {
+		l.total -= c.bytes
+		delete(l.claims, c.name)
+	}
+}
+
+// check logs the ledger's warning if caches of total bytes do not fit into the container.
+func (l *Ledger) check(total int64, logger *slog.Logger) {
+	if l.warned.Load() || fits(total, l.firstLimit()) {
+		return
+	}
+	// Read the limit again, because it can be raised while the container runs.
+	limit := cgroupLimit(l.root)
+	if fits(total, limit) || l.warned.Swap(true) {
+		return
+	}
+	logger.Warn("peercache: the caches can outgrow the container's memory limit, so the process may be killed as they fill",
+		"caches", mebibytes(total), "limit", mebibytes(limit),
+		"fix", fmt.Sprintf("set GOMEMLIMIT=%s, and keep the MaxBytes of all caches together within %s",
+			mebibytes(int64(usableShare*float64(limit))), mebibytes(limit/2)))
+}
+
+// fits reports whether a process with full caches of total bytes stays within limit, given the
+// current settings of the garbage collector.
+func fits(total, limit int64) bool {
+	if limit == noLimit {
+		return true
+	}
+	gc := []metrics.Sample{{Name: "/gc/gomemlimit:bytes"}, {Name: "/gc/gogc:percent"}}
+	metrics.Read(gc)
+	if gc[0].Value.Uint64() <= uint64(limit) {
+		// GOMEMLIMIT limits the garbage, but cannot free what the caches hold.
+		return float64(total) <= usableShare*float64(limit)
+	}
+	growth := 1 + float64(gc[1].Value.Uint64())/100 // huge if GOGC is off
+	return float64(total)*growth*overhead <= float64(limit)
+}
+
+// mebibytes formats a size in the syntax of GOMEMLIMIT.
+func mebibytes(bytes int64) string { return fmt.Sprintf("%dMiB", bytes>>20) }
