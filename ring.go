@@ -23,7 +23,7 @@ package peercache
 //   - The process runs in a Kubernetes pod (KUBERNETES_SERVICE_HOST is set) and has a DNS name among
 //     its seeds, but no seed resolves to the pod's own IP address. The name server may be repeating
 //     an old answer, so the channel stays open until the process meets another one or a seed
-//     resolves to its address. That takes 40 seconds at most, or 5 minutes if the name server
+//     resolves to its address. That takes 2 minutes at most, or 5 minutes if the name server
 //     fails. A process that gossips on 127.0.0.1 or ::1, as in a test, does not wait.
 //
 // Becoming ready also takes longer in these cases:
