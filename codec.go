@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 
 	"github.com/peercache/peercache/internal/typed/cachelog"
+	"github.com/peercache/peercache/internal/typed/codec"
 	"github.com/peercache/peercache/internal/typed/errorcodec"
 	"github.com/peercache/peercache/internal/typed/valuecodec"
 )
@@ -167,6 +168,9 @@ func marshalProto(v any) ([]byte, error) {
 			return nil, fmt.Errorf("peercache: Proto cannot encode a %T: it is not a protocol buffer message", v)
 		}
 		m = protoadapt.MessageV1Of(m2)
+	}
+	if err := codec.CheckNesting(v); err != nil {
+		return nil, fmt.Errorf("peercache: Proto cannot encode a %T: %w", v, err)
 	}
 	return proto.Marshal(m)
 }

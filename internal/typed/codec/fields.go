@@ -81,6 +81,9 @@ func (p *planner) fillFields(s *shape) {
 			if fieldView == opaque && fate == fateUnexported {
 				fieldView = hidden
 			}
+			if fieldView == inMessage && f.Name == lazyInputField {
+				fieldView = hidden // it repeats the other fields, so it must not count as payload
+			}
 			planned.measured = (fate == fateEncoded || fate == fateUnexported) &&
 				(fieldView == opaque || !hasLock(s.t))
 			// Unexported fields would make the fingerprint depend on the versions of Go and of

@@ -3,7 +3,10 @@ package codec
 import (
 	"cmp"
 	"reflect"
+	"slices"
 	"unsafe"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // This file estimates how much memory a value keeps alive, so that a cache can charge it against
@@ -117,6 +120,9 @@ func (w *measurer) value(s *shape, v reflect.Value) {
 	case arrayKind:
 		w.elements(s, v)
 	case structKind:
+		if slices.ContainsFunc(s.indirect, func(i int) bool { return !v.Field(i).IsZero() }) {
+			w.expandMessage(v)
+		}
 		for i := range s.fields {
 			if f := &s.fields[i]; f.measured && !f.shape.flat {
 				w.value(f.shape, f.of(v))
@@ -140,6 +146,37 @@ func (w *measurer) value(s *shape, v reflect.Value) {
 		w.value(cmp.Or(s.partsShape(), s.elem), v)
 	}
 	w.depth--
+}
+
+// expandMessage handles the parts of the protocol buffer message v that a walk of its Go fields
+// would miss, and must be called before that walk. It adds the values of the extensions. It also
+// makes v decode its lazy fields, which would otherwise grow when a caller first reads them.
+func (w *measurer) expandMessage(v reflect.Value) {
+	// Range reads every field that is set, which decodes it.
+	messageOf(v).ProtoReflect().Range(func(f protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		switch {
+		case f.IsExtension() && f.IsList():
+			for i := range value.List().Len() {
+				w.extension(value.List().Get(i))
+			}
+		case f.IsExtension():
+			w.extension(value)
+		}
+		return true
+	})
+}
+
+// extension adds the value of an extension, or one element of a repeated extension.
+func (w *measurer) extension(value protoreflect.Value) {
+	x := value.Interface()
+	if m, ok := x.(protoreflect.Message); ok {
+		x = m.Interface()
+		// A dynamic message refers to descriptors, which the whole program shares.
+		if shapeOf(pointee(reflect.TypeOf(x)), opaque).kind != messageKind {
+			return
+		}
+	}
+	w.boxed(shapeOf(reflect.TypeOf(x), inMessage), reflect.ValueOf(x))
 }
 
 // isFirstVisit marks the n elements at address as visited. It reports whether they still have to be

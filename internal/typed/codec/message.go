@@ -26,9 +26,14 @@ var (
 	messageV2 = reflect.TypeFor[protoadapt.MessageV2]()
 
 	// AllowPartial lets a message be decoded just as it was loaded, even if it lacks required fields.
+	// A cache measures all fields at once, so lazy decoding would only add a copy of the input.
 	marshalOptions   = proto.MarshalOptions{AllowPartial: true, Deterministic: true}
-	unmarshalOptions = proto.UnmarshalOptions{AllowPartial: true}
+	unmarshalOptions = proto.UnmarshalOptions{AllowPartial: true, NoLazyDecoding: true}
 )
+
+// lazyInputField is the field in which a generated message keeps the bytes that it was unmarshaled
+// from, so that it can decode a field with the option lazy when that is first read.
+const lazyInputField = "XXX_lazyUnmarshalInfo"
 
 // isMessage reports whether values of type t are encoded as protocol buffer messages. Having the
 // methods of a message is not enough: package proto must also be able to encode the whole type.
@@ -98,6 +103,20 @@ func messageOf(v reflect.Value) proto.Message {
 	return protoadapt.MessageV2Of(p.(protoadapt.MessageV1))
 }
 
+// indirectFields returns the indexes of the fields in which the generated message type t keeps its
+// extensions, and the input for its lazy fields. Only package proto can interpret those fields.
+func indirectFields(t reflect.Type) (indexes []int) {
+	for f := range t.Fields() {
+		if f.Name == "extensionFields" || f.Name == lazyInputField {
+			indexes = append(indexes, f.Index[0])
+		}
+	}
+	if indexes == nil || !isMessage(t) {
+		return nil
+	}
+	return indexes
+}
+
 // descriptorOf returns the descriptor of the message type t.
 func descriptorOf(t reflect.Type) protoreflect.MessageDescriptor {
 	return messageOf(reflect.New(t).Elem()).ProtoReflect().Descriptor()
@@ -106,7 +125,7 @@ func descriptorOf(t reflect.Type) protoreflect.MessageDescriptor {
 // message encodes the message v.
 func (e *encoder) message(s *shape, v reflect.Value) error {
 	if f := s.nestsTooDeeply(v); f != nil {
-		return fmt.Errorf("%s is part of a cycle, or nested too deeply", f.FullName())
+		return tooDeepError(f)
 	}
 	// The length comes first, but is not known yet. Reserve room for the longest possible length,
 	// and close the gap afterwards. Inserting the length later would reallocate the buffer, because
@@ -137,8 +156,8 @@ func (d *decoder) message(v reflect.Value) {
 }
 
 // isRecursive reports whether package proto could nest without limit while it encodes a message of
-// type t. That is so if t, or a message type within it, contains itself, and t has no Marshal method
-// for package proto to call instead. Extension fields are not considered.
+// type t. That is so if t, or a message type within it, contains itself or accepts extensions, which
+// may have any type, and t has no Marshal method for package proto to call instead.
 func isRecursive(t reflect.Type) bool {
 	// Search depth-first for a cycle. A message's entry is true while its fields are being visited,
 	// and false afterwards.
@@ -147,6 +166,9 @@ func isRecursive(t reflect.Type) bool {
 	visit = func(m protoreflect.MessageDescriptor) bool {
 		if isInProgress, seen := inProgress[m.FullName()]; seen {
 			return isInProgress
+		}
+		if m.ExtensionRanges().Len() > 0 {
+			return true
 		}
 		inProgress[m.FullName()] = true
 		for i := range m.Fields().Len() {
@@ -168,6 +190,29 @@ func (s *shape) nestsTooDeeply(v reflect.Value) protoreflect.FieldDescriptor {
 		return nil
 	}
 	return findTooDeep(messageOf(v).ProtoReflect(), protowire.DefaultRecursionLimit)
+}
+
+// CheckNesting returns an error if m is a protocol buffer message that package proto could not
+// marshal without overflowing the stack, or could not unmarshal because it is nested too deeply.
+func CheckNesting(m any) error {
+	v := reflect.Indirect(reflect.ValueOf(m))
+	if !v.CanAddr() {
+		return nil // m is nil, or not a pointer
+	}
+	var f protoreflect.FieldDescriptor
+	if s := shapeOf(v.Type(), opaque); s.kind == messageKind {
+		f = s.nestsTooDeeply(v)
+	} else if dynamic, ok := m.(proto.Message); ok { // its type does not tell whether it is recursive
+		f = findTooDeep(dynamic.ProtoReflect(), protowire.DefaultRecursionLimit)
+	}
+	if f != nil {
+		return tooDeepError(f)
+	}
+	return nil
+}
+
+func tooDeepError(f protoreflect.FieldDescriptor) error {
+	return fmt.Errorf("%s is part of a cycle, or nested too deeply", f.FullName())
 }
 
 // findTooDeep returns a field that makes m more than levels messages deep, counting m itself. It

@@ -167,6 +167,9 @@ func (p *planner) fillByKind(s *shape) {
 		p.fillKey(s)
 	case reflect.Struct:
 		s.kind = structKind
+		if s.view == inMessage {
+			s.indirect = indirectFields(t)
+		}
 		p.fillFields(s)
 		slices.SortFunc(s.fields, func(a, b field) int { return strings.Compare(a.name, b.name) })
 	case reflect.Interface:

@@ -39,6 +39,9 @@ type shape struct {
 	// tagged peercache:"-". They have no shape.
 	dropped []field
 
+	// indirect holds the result of indirectFields for a struct in the view inMessage.
+	indirect []int
+
 	// The next five fields apply only to pairKind.
 
 	// pair holds the methods or functions that encode the type.
