@@ -52,9 +52,12 @@ type history struct {
 func (l *log) addHistoryLocked(r *wire.SyncResponse, since int64) {
 	// Lower each watermark to just before the writer's first recent invalidation.
 	firstRecent := make(map[uint64]uint64)
-	for _, i := range l.entries[l.start:] {
-		if seq, known := firstRecent[i.Boot]; i.at >= since && (!known || i.Seq < seq) {
-			firstRecent[i.Boot] = i.Seq
+	for _, h := range l.entries.all() {
+		if h.at() < since {
+			continue
+		}
+		if seq, known := firstRecent[h.boot()]; !known || h.seq() < seq {
+			firstRecent[h.boot()] = h.seq()
 		}
 	}
 	start := l.watermarksLocked()

@@ -36,7 +36,7 @@ func NewInvalidation(id ID, cache string, keys []string) *Invalidation {
 // on 64-bit machines.
 const overheadBytes = 176
 
-// size estimates the memory that i uses, in bytes.
+// size estimates the memory that i uses, in bytes. Its record in the log takes less (record.go).
 func (i *Invalidation) size() int {
 	n := overheadBytes + len(i.Prefix)
 	for _, key := range i.Keys {

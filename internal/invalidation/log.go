@@ -1,6 +1,7 @@
 package invalidation
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -11,8 +12,8 @@ import (
 )
 
 // This file implements the invalidation log. The log records which invalidations this process has
-// applied, and keeps the latest ones in full, so that a peer that missed them can get them in a
-// sync.
+// applied, and keeps the latest ones in full (entries.go), so that a peer that missed them can get
+// them in a sync.
 //
 // A writer is a process that has made invalidations. It is identified by its boot ID, and numbers
 // its invalidations from 1. For each writer, the log keeps a progress (watermark.go) with:
@@ -23,11 +24,11 @@ import (
 //   - the horizon, up to which the caches may have pruned their tombstones (horizon.go).
 
 const (
-	// maxLogEntries and maxLogBytes limit the invalidations that the log keeps in full. At a
+	// maxLogSize limits the invalidations that the log keeps in full, by the sum of their sizes before
+	// encoding (Invalidation.size). That is about 41,000 invalidations of one ten-byte key, so at a
 	// thousand Removes a second, the log reaches back most of a minute. A process that has missed
 	// more than that empties the affected caches (pruned.go).
-	maxLogEntries = 1 << 16
-	maxLogBytes   = 8 << 20
+	maxLogSize = 8 << 20
 
 	// TombstoneTTL is how long a cache remembers the ID of an invalidation with each of its keys.
 	// It is longer than any message that could bring back an old value is in transit. A fetch may
@@ -61,7 +62,7 @@ type log struct {
 	boot         uint64              // the boot ID of this process
 	applyToCache func(*Invalidation) // applies an invalidation to its cache, if that exists
 	notifyLater  func(*Invalidation) // reports a missed invalidation to the user's callback
-	maxEntries   int                 // maxLogEntries, except in tests
+	maxEntries   int                 // a second limit on the entries, which only tests set
 
 	horizonVersion            atomic.Uint64 // incremented whenever a horizon changes
 	recovered, skips, flushes atomic.Int64  // see Stats
@@ -106,13 +107,11 @@ type log struct {
 	retired      map[uint64]uint64 // the watermarks of the retired writers, by boot ID
 	retiredOrder []uint64          // the keys of retired, oldest first
 
-	// entries[start:] are the invalidations that are kept in full, oldest first. applying holds
-	// those that a cache may already have applied, but that are not yet recorded as applied.
-	entries  []*Invalidation
+	// entries are the invalidations that are kept in full. applying holds those that a cache may
+	// already have applied, but that are not yet recorded as applied.
+	entries  entryQueue
 	applying map[*Invalidation]struct{}
-	start    int
 
-	bytes           int // the total size of entries[start:]
 	numPrunedCaches int // the total length of the prunedByCache maps of all writers
 
 	// bootstrapped is set once this process has received its starting watermarks from a peer, or
@@ -122,7 +121,7 @@ type log struct {
 
 func newLog(boot uint64, applyToCache func(*Invalidation)) *log {
 	return &log{
-		boot: boot, applyToCache: applyToCache, notifyLater: func(*Invalidation) {}, maxEntries: maxLogEntries,
+		boot: boot, applyToCache: applyToCache, notifyLater: func(*Invalidation) {}, maxEntries: math.MaxInt,
 		boots: make(map[uint64]*progress), unsettled: make(map[uint64]*progress), skipped: make(map[uint64]seqSet),
 		peers: make(map[string]peerNote), reportedSeq: make(map[string]ID), applying: make(map[*Invalidation]struct{}),
 	}
@@ -131,7 +130,7 @@ func newLog(boot uint64, applyToCache func(*Invalidation)) *log {
 // allocate returns an invalidation with this process's next ID. The caller must apply it.
 // Otherwise its sequence number would be a gap for which peers wait.
 func (l *log) allocate(cache string, keys []string) *Invalidation {
-	// The log keeps the keys, and the caller's strings may point into a buffer or a larger string.
+	// The keys outlive the call, and the caller's strings may point into a buffer or a larger string.
 	keys = slices.Clone(keys)
 	for i, key := range keys {
 		keys[i] = strings.Clone(key)
@@ -147,9 +146,12 @@ func (l *log) allocate(cache string, keys []string) *Invalidation {
 // Applying an invalidation a second time has no effect as long as the key's tombstone has its ID.
 // After that it may drop a value that was stored later.
 func (l *log) apply(i *Invalidation) {
+	var buf [512]byte // saves an allocation unless the keys are long or many
+	r := encodeRecord(buf[:], i)
+
 	// Add the entry first, so that a cache that is created in the meantime finds it in the log.
 	l.mu.Lock()
-	l.addLocked(i)
+	l.addLocked(r)
 	l.applying[i] = struct{}{}
 	l.mu.Unlock()
 
@@ -163,34 +165,26 @@ func (l *log) apply(i *Invalidation) {
 }
 
 // addLocked appends an invalidation to the entries, unless it is already there.
-func (l *log) addLocked(i *Invalidation) {
-	p := l.progressLocked(i.Boot)
-	if p.entries[i.Seq] != nil {
+func (l *log) addLocked(r record) {
+	p := l.progressLocked(r.header().boot())
+	if !p.index.add(r) {
 		return
 	}
-	p.entries[i.Seq] = i
-	p.received = max(p.received, i.Seq)
-	l.entries = append(l.entries, i)
-	l.bytes += i.size()
-
-	// Prune the oldest entries until the log is within its limits, and remember which caches they
-	// were for.
-	for len(l.entries)-l.start > l.maxEntries || l.bytes > maxLogBytes {
-		old := l.entries[l.start]
-		l.entries[l.start] = nil
-		l.start++
-		l.bytes -= old.size()
-		if p := l.boots[old.Boot]; p != nil && p.entries[old.Seq] == old {
-			p.dropEntry(old.Seq)
-			l.recordPrunedLocked(p, old.Seq, old.Cache)
-		}
+	p.received = max(p.received, r.header().seq())
+	for l.entries.size > maxLogSize || l.entries.count > l.maxEntries {
+		l.pruneOldestLocked()
 	}
+}
 
-	// From time to time, free the pruned slots at the front of the slice.
-	if l.start > l.maxEntries {
-		l.entries = append(l.entries[:0:0], l.entries[l.start:]...)
-		l.start = 0
+// pruneOldestLocked removes the oldest entry, and remembers which cache it was for.
+func (l *log) pruneOldestLocked() {
+	pos := l.entries.oldest()
+	h := l.entries.headerAt(pos)
+	// No index has the entry if its writer has been retired since it arrived.
+	if p := l.boots[h.boot()]; p != nil && p.index.remove(pos) {
+		l.recordPrunedLocked(p, h.seq(), strings.Clone(l.entries.cacheAt(pos)))
 	}
+	l.entries.dropOldest()
 }
 
 // markAppliedLocked records that an invalidation has been applied.
@@ -310,39 +304,42 @@ func (l *log) watermarksLocked() VersionVector {
 // recentForNewCache therefore raises the horizon to cover them.
 func (l *log) recentForNewCache(cache string, since int64) []*Invalidation {
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	for boot, p := range l.boots {
 		if p.horizon < p.logPruned {
 			l.setHorizonLocked(boot, p.logPruned)
 		}
 	}
-	var recent []*Invalidation
-	for _, i := range l.entries[l.start:] {
-		if i.Cache != cache {
+	var recent []position
+	for pos, h := range l.entries.all() {
+		if l.entries.cacheAt(pos) != cache {
 			continue
 		}
-		if i.at >= since {
-			recent = append(recent, i)
-		} else if p := l.boots[i.Boot]; p != nil && p.horizon < i.Seq {
-			l.setHorizonLocked(i.Boot, i.Seq)
+		if h.at() >= since {
+			recent = append(recent, pos)
+		} else if p := l.boots[h.boot()]; p != nil && p.horizon < h.seq() {
+			l.setHorizonLocked(h.boot(), h.seq())
 		}
 	}
-	return recent
+	entries := l.entries.snapshot()
+	l.mu.Unlock()
+	return entries.decodeAll(recent)
 }
 
 // ownAfter returns this process's invalidations with numbers above seq that are still in the log.
-func (l *log) ownAfter(seq uint64) (own []*Invalidation) {
+func (l *log) ownAfter(seq uint64) []*Invalidation {
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	if seq >= l.seq {
+	last, entries := l.seq, l.entries.snapshot()
+	l.mu.Unlock()
+	if seq >= last {
 		return nil
 	}
-	for _, i := range l.entries[l.start:] {
-		if i.Boot == l.boot && i.Seq > seq {
-			own = append(own, i)
+	var own []position
+	for pos, h := range entries.all() {
+		if h.boot() == l.boot && h.seq() > seq {
+			own = append(own, pos)
 		}
 	}
-	return own
+	return entries.decodeAll(own)
 }
 
 // progressLocked returns the progress of a writer. If the writer is new or retired, it creates the
@@ -355,7 +352,7 @@ func (l *log) progressLocked(boot uint64) *progress {
 	if len(l.boots) >= MaxBoots {
 		l.retireOldestLocked()
 	}
-	p = newProgress()
+	p = newProgress(&l.entries)
 	if watermark, isRetired := l.retired[boot]; isRetired {
 		// The writer resumes at its watermark. Its invalidations up to there count as pruned.
 		p.watermark = watermark
@@ -451,7 +448,7 @@ func (l *log) empty() bool {
 func (l *log) size() (entries, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return int64(len(l.entries) - l.start), int64(l.bytes)
+	return int64(l.entries.count), int64(l.entries.memory())
 }
 
 // lag returns the age of the oldest gap, or 0 if no invalidation is known to be missing.

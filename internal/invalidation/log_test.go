@@ -174,15 +174,16 @@ func TestSkippedInvalidationIsAppliedLater(t *testing.T) {
 // those that the log has lost.
 func TestNewCacheRaisesHorizonToLostEntries(t *testing.T) {
 	l := newTestLog()
-	const n = maxLogEntries + 10
+	const n = maxLogSize/overheadBytes + 10
 	for seq := range uint64(n) {
 		applyAll(l, other, seq+1)
 	}
-	if got := len(l.recentForNewCache("c", clock.Past)); got == n || got == 0 {
-		t.Fatalf("the log has %d of %d invalidations, want it to have overflowed", got, n)
+	kept := uint64(len(l.recentForNewCache("c", clock.Past)))
+	if kept == n || kept == 0 {
+		t.Fatalf("the log has %d of %d invalidations, want it to have overflowed", kept, n)
 	}
-	if horizon, _ := l.horizon(0); horizon.of(other) < n-maxLogEntries {
-		t.Errorf("horizon = %d, want at least %d", horizon.of(other), n-maxLogEntries)
+	if horizon, _ := l.horizon(0); horizon.of(other) != n-kept {
+		t.Errorf("horizon = %d, want %d", horizon.of(other), n-kept)
 	}
 }
 
@@ -191,14 +192,14 @@ func TestLogIsBounded(t *testing.T) {
 	for seq := range uint64(30) {
 		l.apply(NewInvalidation(ID{other, seq + 1}, "c", longKeys(0)))
 	}
-	if entries, bytes := l.size(); bytes > maxLogBytes || entries == 0 {
-		t.Errorf("the log has %d bytes in %d entries, want at most %d", bytes, entries, maxLogBytes)
+	if entries, bytes := l.size(); bytes > maxLogSize || entries == 0 {
+		t.Errorf("the log has %d bytes in %d entries, want at most %d", bytes, entries, maxLogSize)
 	}
 	s := l.respond(SummaryOf(VersionVector{{other, 1}}), nil, false)
 	if len(s.GetPruned()) != 1 || s.GetPruned()[0].GetFirst() != 2 {
 		t.Errorf("pruned = %v, want a range from 2 on", s.GetPruned())
 	}
-	if size := len(s.GetInvalidations()) * l.entries[l.start].size(); size > maxSyncBytes || size == 0 {
+	if size := len(s.GetInvalidations()) * l.entries.headerAt(l.entries.oldest()).size(); size > maxSyncBytes || size == 0 {
 		t.Errorf("the response has about %d bytes of invalidations, want at most %d", size, maxSyncBytes)
 	}
 }

@@ -39,9 +39,9 @@ const (
 
 	// maxQueued and maxQueuedBytes limit the queue of a peer that does not answer. When the queue
 	// exceeds either, it drops its oldest invalidations, and the peer has to get them from a sync.
-	// The log that serves syncs holds as many bytes as such a queue, and more entries.
+	// The log that serves syncs holds at least as many invalidations as such a queue.
 	maxQueued      = 10_000
-	maxQueuedBytes = maxLogBytes
+	maxQueuedBytes = maxLogSize
 
 	// slowPeerFactor multiplies both limits for a peer that answers, but too slowly. The value is
 	// arbitrary: no healthy service has that many calls waiting at once.

@@ -45,17 +45,14 @@ func (l *log) recordReportedSeq(peer string, own ID, watermark uint64) (wasReset
 	// Reset the peer's progress, and remove its invalidations from the log.
 	l.updateProgressLocked(own.Boot, func(p *progress) {
 		l.forgetPrunedCachesLocked(p)
-		*p = *newProgress()
+		*p = *newProgress(&l.entries)
 		l.setSkippedLocked(own.Boot, nil)
 		l.setHorizonLocked(own.Boot, watermark) // the caller's flush raises the watermark to match
 	})
-	l.entries = slices.DeleteFunc(l.entries[l.start:], func(i *Invalidation) bool {
-		if i.Boot == own.Boot {
-			l.bytes -= i.size()
-		}
-		return i.Boot == own.Boot
-	})
-	l.start = 0
+	moved := l.entries.dropWriter(own.Boot)
+	for _, p := range l.boots {
+		p.index.move(moved)
+	}
 	return true
 }
 

@@ -246,8 +246,8 @@ func TestMisledProcessEmptiesItsCachesOnWordOfThatPeer(t *testing.T) {
 				t.Errorf("after the word of %s the key is held: %t", speaker.url, p.holds("k"))
 			}
 		}
-		if recent := p.Recent("c"); len(recent) != 1 || recent[0].Boot != last.log.boot || p.Stats().LogBytes != int64(recent[0].size()) {
-			t.Errorf("the log has %v in %d bytes, want only the invalidation of the third process", recent, p.Stats().LogBytes)
+		if recent := p.Recent("c"); len(recent) != 1 || recent[0].Boot != last.log.boot || p.log.entries.size != recent[0].size() {
+			t.Errorf("the log has %v in %d bytes, want only the invalidation of the third process", recent, p.log.entries.size)
 		}
 	})
 }

@@ -60,9 +60,16 @@ func TestSyncBringsSkippedInvalidation(t *testing.T) {
 
 // oldLog makes the invalidations of a log so old that a new process begins after them.
 func oldLog(l *log) *log {
-	for _, i := range l.entries {
-		i.at -= 2 * int64(TombstoneTTL)
+	// The records keep their lengths, and so their positions.
+	const age = 2 * int64(TombstoneTTL)
+	start := l.entries.oldest()
+	aged := entryQueue{bytes: byteQueue{base: start, start: start, end: start}}
+	for pos := range l.entries.all() {
+		i := l.entries.recordAt(pos).decode()
+		i.at, i.When = i.at-age, TimeRange{i.When.Earliest - age, i.When.Latest - age}
+		aged.push(encodeRecord(nil, i))
 	}
+	l.entries = aged
 	return l
 }
 

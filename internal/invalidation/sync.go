@@ -3,7 +3,6 @@ package invalidation
 import (
 	"cmp"
 	"fmt"
-	"iter"
 	"slices"
 
 	"github.com/peercache/peercache/internal/base/clock"
@@ -108,7 +107,7 @@ func (l *log) addBeyondWatermarksLocked(r *syncResponse, theirs Summary, beyond 
 			if appliedByPeer[boot].has(seq) {
 				continue
 			}
-			if i := p.entries[seq]; i == nil || !r.add(i) {
+			if i := p.index.get(seq); i == nil || !r.add(i) {
 				r.Incomplete = true
 				break
 			}
@@ -152,9 +151,9 @@ func (r *syncResponse) add(i *Invalidation) bool {
 // watermark if the response is full.
 func (r *syncResponse) addUpToWatermark(boot uint64, p *progress, theirWatermark uint64, skipped seqSet) (through uint64) {
 	// Add the invalidations that the peer has skipped.
-	for _, seq := range p.entriesIn(skipped) {
-		if !r.add(p.entries[seq]) {
-			return seq - 1
+	for i := range p.index.in(skipped) {
+		if !r.add(i) {
+			return i.Seq - 1
 		}
 	}
 
@@ -173,43 +172,14 @@ func (r *syncResponse) addUpToWatermark(boot uint64, p *progress, theirWatermark
 	}
 
 	// Add the invalidations that follow both the peer's watermark and the pruned ones.
-	for seq := range p.entriesAfter(min(max(theirWatermark, p.logPruned), p.watermark)) {
-		if !r.add(p.entries[seq]) {
-			return seq - 1
-		}
-	}
-	return p.watermark
-}
-
-// entriesIn returns, in ascending order, the numbers in set whose invalidations are in the log.
-func (p *progress) entriesIn(set seqSet) (seqs []uint64) {
-	if len(set) == 0 {
-		return nil
-	}
-	for seq := range p.entries {
-		if set.has(seq) {
-			seqs = append(seqs, seq)
-		}
-	}
-	slices.Sort(seqs)
-	return seqs
-}
-
-// entriesAfter iterates, in ascending order, over the sequence numbers of the log's entries that are
-// greater than from and at most the watermark.
-func (p *progress) entriesAfter(from uint64) iter.Seq[uint64] {
-	// Usually the range has just a few consecutive numbers. But where numbers were skipped, it may be
-	// too long to count through, so search the entries instead.
-	if p.watermark-from > uint64(len(p.entries)) {
-		return slices.Values(p.entriesIn(rangeOf(0, from+1, p.watermark)))
-	}
-	return func(yield func(uint64) bool) {
-		for seq := from; seq < p.watermark; {
-			if seq++; p.entries[seq] != nil && !yield(seq) {
-				return
+	if after := max(theirWatermark, p.logPruned); after < p.watermark {
+		for i := range p.index.in(rangeOf(boot, after+1, p.watermark)) {
+			if !r.add(i) {
+				return i.Seq - 1
 			}
 		}
 	}
+	return p.watermark
 }
 
 // A syncResult is a peer's response to a Sync, in parsed form.

@@ -194,9 +194,9 @@ func TestLogsAgreeOnMoreThanMaxBootsProcesses(t *testing.T) {
 			l.mu.Lock()
 			for _, p := range l.boots {
 				p.logPruned = p.watermark
-				clear(p.entries)
+				p.index.positions = nil
 			}
-			l.entries, l.start = nil, 0
+			l.entries = entryQueue{}
 			l.mu.Unlock()
 		}
 		logs := map[string]*log{"a": a, "b": b, "a new one": started}

@@ -1,7 +1,6 @@
 package invalidation
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -26,10 +25,7 @@ type progress struct {
 	// highestUntracked is the highest number that was applied when outOfOrder was full.
 	highestUntracked uint64
 
-	// entries holds the writer's invalidations that are still in the log, by number. peakEntries
-	// is the greatest length that this map has had.
-	entries     map[uint64]*Invalidation
-	peakEntries int
+	index entryIndex // finds the writer's invalidations that are still in the log
 
 	// logPruned is the highest number that has been pruned from the log. The next two fields break
 	// it down, so that a peer that missed those invalidations need not empty all of its caches
@@ -48,21 +44,9 @@ type progress struct {
 	gapSince int64 // when the current gap was noticed; meaningful only if hasGap is true
 }
 
-func newProgress() *progress {
+func newProgress(entries *entryQueue) *progress {
 	now := clock.Now()
-	return &progress{entries: make(map[uint64]*Invalidation), heardAt: now, earlier: earlierWatermarks{newerAt: now}}
-}
-
-// dropEntry deletes an invalidation that has been pruned from the log. A Go map never shrinks, so
-// dropEntry replaces the map once it is less than half of its peak size.
-func (p *progress) dropEntry(seq uint64) {
-	p.peakEntries = max(p.peakEntries, len(p.entries))
-	delete(p.entries, seq)
-	if 2*len(p.entries) < p.peakEntries {
-		smaller := make(map[uint64]*Invalidation, len(p.entries)) // maps.Clone would keep the capacity
-		maps.Copy(smaller, p.entries)
-		p.entries, p.peakEntries = smaller, len(smaller)
-	}
+	return &progress{index: entryIndex{queue: entries}, heardAt: now, earlier: earlierWatermarks{newerAt: now}}
 }
 
 // hasGap reports whether an invalidation is known to be missing.
