@@ -169,7 +169,7 @@ func New[V any](name string, load Loader[V], opts *Options) *Cache[V] {
 // option or V is invalid.
 func newCache[V any](name string, opts *Options, keys keyType, load loaders.Loader[V]) *Cache[V] {
 	if !wire.IsName(name) {
-		panic(fmt.Sprintf("peercache: cache name %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name))
+		panic(fmt.Sprintf("peercache: invalid cache name %q: use 1 to 64 ASCII letters, digits, dots, underscores or hyphens", name))
 	}
 	o := opts.withDefaults()
 	if load.IsNone() {

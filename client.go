@@ -82,9 +82,9 @@ type Client struct{ core *client.Client }
 // reaches no member. The following reasons each call for a specific fix:
 //
 //   - "connection refused", or "the peer sent nothing": check the host, the port and the firewall.
-//   - "the peer differs in NodeOptions.Secret or NodeOptions.TLS": give the client the members'
-//     Cluster, Secret and TLS.
-//   - "this node cannot tell clients from strangers": give the members and the client a Secret.
+//   - "the peer has a different NodeOptions.Secret or NodeOptions.TLS": give the client the
+//     members' Cluster, Secret and TLS.
+//   - "this node cannot authenticate clients": give the members and the client a Secret.
 //   - "this node has not joined its cluster yet": wait until it is Ready, or pass more URLs.
 //   - "the member is too old for Dial": upgrade the service to peercache v0.3.0 or later.
 //

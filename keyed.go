@@ -350,8 +350,8 @@ func (c *Keyed[K, V]) checkRemoval(texts []string, prefix string) error {
 		}
 	}
 	if err := c.keys.CheckPrefix(prefix); err != nil {
-		return invalidKeyError(prefix, fmt.Sprintf("begins the text of no %v; make the prefix with KeyPrefix, "+
-			`or with KeyText if the key is a string, in which "/" is written %%2F`, reflect.TypeFor[K]()), err)
+		return invalidKeyError(prefix, fmt.Sprintf("is not a prefix of any key of type %v; build the prefix with KeyPrefix, "+
+			`or with KeyText if the key is a string, because "/" must be written as %%2F`, reflect.TypeFor[K]()), err)
 	}
 	return manyerrors.Join(errs)
 }

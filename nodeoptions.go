@@ -62,7 +62,7 @@ type NodeOptions struct {
 	// few bytes.
 	//
 	// Requests are encrypted with TLS 1.3, and gossip with AES-256-GCM. A node that rejects someone
-	// for lacking the secret logs "refused strangers", at most once a minute.
+	// for lacking the secret logs "refused traffic from outside the cluster", at most once a minute.
 	//
 	// If a process joins while another is leaving, [Node.Join] may take 2 seconds. Without a secret,
 	// the first Sets and removals may then take up to a second.
@@ -263,7 +263,7 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 		return o, nil, fmt.Errorf("peercache: NodeOptions.LeaveTimeout is %v: set a positive time, or 0 for %v", o.LeaveTimeout, defaultLeaveTimeout)
 	}
 	if o.MaxBytes < 0 {
-		return o, nil, fmt.Errorf("peercache: NodeOptions.MaxBytes is %d: set a positive number, or 0 for no limit of the node", o.MaxBytes)
+		return o, nil, fmt.Errorf("peercache: NodeOptions.MaxBytes is %d: set a positive number, or 0 for no node-wide limit", o.MaxBytes)
 	}
 
 	// Check the two gossip addresses.
@@ -299,8 +299,9 @@ func (opts *NodeOptions) withDefaults(u *url.URL) (o NodeOptions, _ *transport.S
 	// A node without credentials must either be explicitly insecure, or be reachable only from
 	// this machine.
 	if secrets == nil && !o.Insecure && !(address.IsLoopback(u.Hostname()) && o.gossipsOnLoopback()) {
-		return o, nil, fmt.Errorf("peercache: %s with gossip at %s can be reached by strangers: set NodeOptions.Secret or NodeOptions.TLS, "+
-			"or NodeOptions.Insecure if a firewall or the like keeps them out, or use a loopback address such as 127.0.0.1 for both", u, cmp.Or(o.AdvertiseGossip, o.Gossip))
+		return o, nil, fmt.Errorf("peercache: %s with gossip at %s would be open to anyone who can reach it: set NodeOptions.Secret or NodeOptions.TLS, "+
+			"or set NodeOptions.Insecure if only trusted hosts can reach it, "+
+			"or use a loopback address such as 127.0.0.1 for both", u, cmp.Or(o.AdvertiseGossip, o.Gossip))
 	}
 
 	if o.Network = o.Network.orSystem(); o.Network.Dial == nil || o.Network.Listen == nil || o.Network.ListenPacket == nil {
@@ -326,7 +327,7 @@ func rejectUserinfo(option, addr string) error {
 func (opts *NodeOptions) clusterName() (string, error) {
 	name := cmp.Or(opts.Cluster, defaultCluster)
 	if !wire.IsName(name) {
-		return "", fmt.Errorf("peercache: NodeOptions.Cluster %q is not 1 to 64 of A-Z a-z 0-9 . _ -", name)
+		return "", fmt.Errorf("peercache: invalid NodeOptions.Cluster %q: use 1 to 64 ASCII letters, digits, dots, underscores or hyphens", name)
 	}
 	return name, nil
 }

@@ -132,7 +132,7 @@ func TestBadAdvertiseGossipIsRefused(t *testing.T) {
 		wantError(t, err, "AdvertiseGossip", addr)
 	}
 	_, err := peercache.NewNode("http://127.0.0.1:7947", &peercache.NodeOptions{AdvertiseGossip: "10.0.0.5:17946"})
-	wantError(t, err, "strangers", "10.0.0.5:17946")
+	wantError(t, err, "open to anyone", "10.0.0.5:17946")
 
 	network := loopback()
 	network.Dial = noNetwork().Dial
