@@ -27,8 +27,13 @@ const (
 	silentSeedsDelay = 10 * time.Second
 
 	// unlistedPodDelay limits the delay of a pod if no seed resolves to the pod's own address.
-	// CoreDNS caches an answer for 5 or 30 seconds.
-	unlistedPodDelay = 40 * time.Second
+	// CoreDNS caches an answer for 5 or 30 seconds, but a busy cluster can also be slow to list the
+	// pod. Pods that give up too early serve each other's removed values. The margin is arbitrary.
+	unlistedPodDelay = 2 * time.Minute
+
+	// unlistedPodWarningDelay is how long such a pod waits before it warns. It is longer than
+	// CoreDNS caches an answer, so that the first pod of a healthy cluster does not warn.
+	unlistedPodWarningDelay = 40 * time.Second
 
 	// noDNSDelay limits the delay of a pod whose name server fails. The long delay stalls a rollout,
 	// which keeps the old pods and their warm caches. It is half of a Deployment's default
@@ -51,6 +56,15 @@ type startDelay struct {
 	cause, fix   string        // for the log: what is wrong, and what the operator can do
 }
 
+// unlistedPod is the delay of a pod that DNS does not list. Its advice does not suggest dropping the
+// seed to avoid the wait. Even a single replica needs its seed, or it would never meet the pods that
+// a rollout or scaling adds (TestUnlistedPodAdvisesToCheckItsSeedAndNotToDropIt).
+var unlistedPod = startDelay{
+	unlistedPodDelay, dnsPollInterval, "no seed has this pod's address",
+	"DNS may need 30 s; after that, check that a seed is the name of this pod's headless service, " +
+		"and that the service has publishNotReadyAddresses",
+}
+
 // startDelayAfter returns the start delay for a process that is still alone after a scan of its
 // seeds with the given result.
 func (g *Gossip) startDelayAfter(seeds []Seed, result scanResult) startDelay {
@@ -62,20 +76,16 @@ func (g *Gossip) startDelayAfter(seeds []Seed, result scanResult) startDelay {
 		slices.ContainsFunc(seeds, Seed.isName) // and there is a name under which it could
 	switch {
 	case awaitsListing && result.lookUpFails:
-		return startDelay{noDNSDelay, dnsPollInterval, "the name server fails", "repair the cluster's DNS"}
-	case awaitsListing:
-		// The advice does not suggest dropping the seed to avoid the wait. Even a single replica
-		// needs its seed, or it would never meet the pods that a rollout or scaling adds
-		// (TestUnlistedPodAdvisesToCheckItsSeedAndNotToDropIt).
 		return startDelay{
-			unlistedPodDelay, dnsPollInterval, "no seed has this pod's address",
-			"DNS may need 30 s; after that, check that a seed is the name of this pod's headless service, " +
-				"and that the service has publishNotReadyAddresses",
+			noDNSDelay, dnsPollInterval, "the name server fails to resolve the seeds",
+			"check that the cluster's DNS works, and that this pod can reach it",
 		}
+	case awaitsListing:
+		return unlistedPod
 	case result.silent:
 		return startDelay{
 			silentSeedsDelay, startDelayPollInterval, "the seeds stay silent",
-			"open the port of gossip between all nodes, for TCP and UDP",
+			"allow TCP and UDP traffic to the gossip port between all nodes",
 		}
 	}
 	return startDelay{}
@@ -104,8 +114,18 @@ func (g *Gossip) awaitSeeds(seeds []Seed, delay startDelay, began time.Time) {
 
 	limitStart := began // the time from which delay.limit counts
 
+	// The warning needs its own timer and goroutine, because a scan can take seconds.
+	warning := time.NewTimer(unlistedPodWarningDelay)
+	defer warning.Stop()
+	g.run(func() { g.warnOfUnlistedPod(ctx, warning.C, seeds, began) })
+
 	// Log each cause only once. With a slow name server, the scans alternate between two causes.
 	for logged := make(map[string]bool); ctx.Err() == nil; {
+		if delay == unlistedPod {
+			warning.Reset(time.Until(limitStart.Add(unlistedPodWarningDelay)))
+		} else {
+			warning.Stop()
+		}
 		if !logged[delay.cause] {
 			logged[delay.cause] = true
 			g.logger.Info("peercache: this node may not be the first, and is not ready until it finds another: "+delay.cause,
@@ -132,6 +152,18 @@ func (g *Gossip) awaitSeeds(seeds []Seed, delay startDelay, began time.Time) {
 	if g.Alone() && g.ctx.Err() == nil {
 		g.logger.Warn("peercache: "+delay.cause+": this node becomes ready alone, and its Removes reach other nodes only once it finds them",
 			"seeds", seedNames(seeds), "waited", time.Since(began).Round(time.Second), "fix", delay.fix)
+	}
+}
+
+// warnOfUnlistedPod logs one warning when due fires, unless the wait, whose context is ctx, is over.
+func (g *Gossip) warnOfUnlistedPod(ctx context.Context, due <-chan time.Time, seeds []Seed, began time.Time) {
+	select {
+	case <-due:
+	case <-ctx.Done():
+	}
+	if ctx.Err() == nil && g.Alone() {
+		g.logger.Warn("peercache: "+unlistedPod.cause+": this node is still not ready, and keeps waiting for DNS to list it",
+			"seeds", seedNames(seeds), "waited", time.Since(began).Round(time.Second), "limit", unlistedPod.limit, "fix", unlistedPod.fix)
 	}
 }
 

@@ -97,13 +97,14 @@ func TestLonePodWaitsUntilItIsListed(t *testing.T) {
 		"listed at another port":      {answer: listOf(1), seeds: []string{"peers:7000"}},
 		"no such name for the TTL":    {answer: dnsAnswer(noSuchName).until(ttl, listOf(1)), active: ttl},
 		"ended pods for the TTL":      {answer: listOf(8).until(ttl, listOf(1)), active: ttl},
+		"listed after 100 s":          {answer: dnsAnswer(noSuchName).until(100*time.Second, listOf(1)), active: 100 * time.Second},
 		"no such name":                {answer: noSuchName, active: unlistedPodDelay, warning: "no seed has this pod's address"},
 		"only pods that refuse":       {answer: listOf(8), active: unlistedPodDelay, warning: "no seed has this pod's address"},
 		"only pods that are silent":   {answer: listOf(9), active: unlistedPodDelay, warning: "no seed has this pod's address"},
-		"the server fails":            {answer: serverFailure, active: noDNSDelay, warning: "the name server fails"},
-		"the server is silent":        {answer: noAnswer, active: noDNSDelay, warning: "the name server fails"},
+		"the server fails":            {answer: serverFailure, active: noDNSDelay, warning: "the name server fails to resolve the seeds"},
+		"the server is silent":        {answer: noAnswer, active: noDNSDelay, warning: "the name server fails to resolve the seeds"},
 		"the server recovers":         {answer: dnsAnswer(serverFailure).until(time.Minute, listOf(1)), active: time.Minute},
-		"no such name, then failures": {answer: dnsAnswer(noSuchName).until(ttl, serverFailure), active: noDNSDelay, warning: "the name server fails"},
+		"no such name, then failures": {answer: dnsAnswer(noSuchName).until(ttl, serverFailure), active: noDNSDelay, warning: "the name server fails to resolve the seeds"},
 		"failures, then no such name": {answer: dnsAnswer(serverFailure).until(time.Minute, noSuchName), active: time.Minute + unlistedPodDelay, warning: "no seed has this pod's address"},
 		"own address among the seeds": {answer: serverFailure, seeds: []string{"peers", "10.0.0.1"}},
 		"only addresses":              {seeds: []string{"10.0.0.8"}},
@@ -145,6 +146,46 @@ func TestLonePodWaitsUntilItIsListed(t *testing.T) {
 				if got := log.with(tt.warning + ": this node becomes ready alone"); len(got) == 1 != (tt.warning != "") {
 					t.Errorf("the warnings are %q, want %q", got, tt.warning)
 				}
+			})
+		})
+	}
+}
+
+func TestUnlistedPodWarnsBeforeItGivesUp(t *testing.T) {
+	for name, tt := range map[string]struct {
+		answer dnsAnswer
+		warns  time.Duration // 0 if there is no such warning
+	}{
+		"never listed":                {noSuchName, 40 * time.Second},
+		"only pods that are silent":   {listOf(9), 40 * time.Second},
+		"listed after 100 s":          {dnsAnswer(noSuchName).until(100*time.Second, listOf(1)), 40 * time.Second},
+		"failures, then no such name": {dnsAnswer(serverFailure).until(time.Minute, noSuchName), 100 * time.Second},
+		"listed after 39 s":           {dnsAnswer(noSuchName).until(39*time.Second, listOf(1)), 0},
+		"no such name, then failures": {dnsAnswer(noSuchName).until(30*time.Second, serverFailure), 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, start startFunc, network *memoryNet) {
+				began, log := time.Now(), &recordedLog{least: slog.LevelWarn}
+				network.configure = func(c *Config) { c.IsInPod, c.Logger = true, slog.New(log) }
+				g := start("a", 1)
+				enterWith(t, g, tt.answer, "peers")
+				wantWarnings := func(at time.Duration, want int) {
+					t.Helper()
+					time.Sleep(time.Until(began.Add(at)))
+					if got := log.with("this node is still not ready"); len(got) != want {
+						t.Errorf("after %v, the warnings are %q, want %d", at, got, want)
+					}
+				}
+				if tt.warns == 0 {
+					wantWarnings(noDNSDelay, 0)
+					return
+				}
+				wantWarnings(tt.warns-time.Second, 0)
+				wantWarnings(tt.warns+time.Millisecond, 1)
+				if g.members.self().State == Active {
+					t.Error("the process is active at its first warning")
+				}
+				wantWarnings(noDNSDelay, 1)
 			})
 		})
 	}
@@ -241,8 +282,8 @@ func TestUnlistedPodAdvisesToCheckItsSeedAndNotToDropIt(t *testing.T) {
 		enterWith(t, start("a", 1), noSuchName, "peers")
 		time.Sleep(unlistedPodDelay + time.Second)
 		lines := log.with("no seed has this pod's address")
-		if len(lines) != 2 {
-			t.Fatalf("the log has %q, want a line at the start of the wait and a line at its end", lines)
+		if len(lines) != 3 {
+			t.Fatalf("the log has %q, want a line at the start of the wait, a warning during it and one at its end", lines)
 		}
 		for _, line := range lines {
 			_, fix, _ := strings.Cut(line, "fix=")

@@ -27,7 +27,7 @@ const (
 )
 
 const (
-	// patience limits each wait. The longest takes about a minute on an idle machine.
+	// patience limits each wait. The longest takes just over two minutes on an idle machine.
 	patience = 5 * time.Minute
 
 	// keys is the number of keys that never change. After their first load, each further load means a lost entry.

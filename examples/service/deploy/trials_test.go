@@ -112,8 +112,8 @@ func TestPodsHoldRolloutWhileDNSIsDown(t *testing.T) {
 
 	oldRevision := tr.pods()[0].Labels["pod-template-hash"]
 	tr.kubectl("rollout", "restart", tr.workload)
-	// A pod that took the failure for "no such name" would be ready after 40 s.
-	tr.eventually("a new pod has run for 50 s", func() (done bool) {
+	// A pod that took the failure for "no such name" would be ready after two minutes.
+	tr.eventually("a new pod has run for 130 s", func() (done bool) {
 		for _, pod := range tr.pods() {
 			if pod.Labels["pod-template-hash"] == oldRevision || len(pod.Status.ContainerStatuses) == 0 {
 				continue
@@ -121,7 +121,7 @@ func TestPodsHoldRolloutWhileDNSIsDown(t *testing.T) {
 			if isReady(pod) {
 				t.Fatalf("%s is ready, although it cannot have found its peers", pod.Name)
 			}
-			if running := pod.Status.ContainerStatuses[0].State.Running; running != nil && time.Since(running.StartedAt.Time) > 50*time.Second {
+			if running := pod.Status.ContainerStatuses[0].State.Running; running != nil && time.Since(running.StartedAt.Time) > 130*time.Second {
 				done = true
 			}
 		}
