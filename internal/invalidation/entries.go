@@ -150,7 +150,7 @@ func (x *entryIndex) remove(pos position) bool {
 
 	// Free the unused front of the array from time to time (TestPastWritersKeepNoRoomForEntries).
 	if x.numRemoved++; x.numRemoved > len(x.positions)/2 {
-		x.positions, x.numRemoved = append([]position(nil), x.positions...), 0
+		x.positions, x.numRemoved = slices.Clone(x.positions), 0
 	}
 	return true
 }
@@ -189,7 +189,7 @@ type entryInfo struct {
 	Cache string // see entryQueue.cacheAt
 }
 
-// entries iterates, in ascending order, over the numbers of the writer's entries.
+// entries iterates over the writer's entries and their numbers, in ascending order.
 func (p *progress) entries(yield func(uint64, entryInfo) bool) {
 	for n, pos := range p.index.positions {
 		if !yield(p.index.seqAt(n), entryInfo{p.index.queue.cacheAt(pos)}) {

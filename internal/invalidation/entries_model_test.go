@@ -64,15 +64,15 @@ func (m *modelLog) where(keep func(*Invalidation) bool) []*Invalidation {
 
 var modelCaches = []string{"a", "users", strings.Repeat("n", 64)}
 
-// randomInvalidation returns a Remove, a RemovePrefix or a Clear. One in hugeEvery has about 1 MiB.
-func randomInvalidation(rng *rand.Rand, id ID, hugeEvery int) *Invalidation {
+// randomInvalidation returns a Remove, a RemovePrefix or a Clear. A few have up to 1 MiB of keys.
+func randomInvalidation(rng *rand.Rand, id ID) *Invalidation {
 	key := func() string {
 		padding := []int{0, 0, 0, 0, 0, 0, 120, 1020, chunkBytes, wire.MaxLongKey - 20}[rng.IntN(10)]
 		return fmt.Sprint(rng.Uint32(), strings.Repeat("\xff", padding+rng.IntN(10)))
 	}
 	i := NewInvalidation(id, modelCaches[rng.IntN(len(modelCaches))], nil)
 	switch kind := rng.IntN(10); {
-	case rng.IntN(hugeEvery) == 0:
+	case rng.IntN(20) == 0:
 		i.Keys = slices.Repeat([]string{strings.Repeat("h", wire.MaxKey)}, wire.MaxKeys-rng.IntN(500))
 	case kind == 0: // a Clear
 	case kind == 1:
@@ -130,7 +130,7 @@ func TestLogKeepsTheSameEntriesAsItsModel(t *testing.T) {
 						m.reset(boot)
 					}
 				default:
-					i := randomInvalidation(rng, ID{boot, randomSeq(rng, &last[writer])}, 20)
+					i := randomInvalidation(rng, ID{boot, randomSeq(rng, &last[writer])})
 					l.apply(i)
 					m.add(i)
 				}
