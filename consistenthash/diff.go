@@ -11,19 +11,18 @@ import "iter"
 // rare coincidence. The digest is 0 if there are no nodes.
 func (t *Table) Digest() uint64 { return t.digest }
 
-// computeDigest hashes the nodes of t and the stored owners of every slot. t must have nodes.
-func (t *Table) computeDigest() uint64 {
+// computeDigest hashes a table's nodes, of which there must be some, and the owners of every slot.
+func computeDigest(nodes []Node, all *[Slots]owners) uint64 {
 	var nodesHash uint64
-	for _, n := range t.nodes {
+	for _, n := range nodes {
 		// Hashing each string before mixing distinguishes {"ab", "c"} from {"a", "bc"}.
 		nodesHash = mix(nodesHash*gamma + Hash(nodeSeed, n.ID))
 		nodesHash = mix(nodesHash*gamma + Hash(nodeSeed, n.Zone))
 		nodesHash = mix(nodesHash*gamma + uint64(n.Weight))
 	}
 	var ownersHash uint64
-	for slot, slotOwners := range t.owners {
-		packed := uint64(slotOwners[0]) | uint64(slotOwners[1])<<16 | uint64(slotOwners[2])<<32 | uint64(slotOwners[3])<<48
-		ownersHash += mix(packed + uint64(slot)*gamma)
+	for slot := range all {
+		ownersHash += mix(all[slot].bits() + uint64(slot)*gamma)
 	}
 	return mix(nodesHash + ownersHash)
 }

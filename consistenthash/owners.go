@@ -18,6 +18,11 @@ const storedOwners = 4
 // owners lists the stored owners of one slot, in order. Unused elements are noNode.
 type owners [storedOwners]uint16
 
+// bits returns the four owners as one number, with the first owner in the lowest 16 bits.
+func (o *owners) bits() uint64 {
+	return uint64(o[0]) | uint64(o[1])<<16 | uint64(o[2])<<32 | uint64(o[3])<<48
+}
+
 // A zoning records which nodes are in which zone. It numbers the zones from 0.
 type zoning struct {
 	// zoneOf[node] is the zone that the node is in.
@@ -54,16 +59,16 @@ func (z *zoning) isCovered(chosen []uint16, zone uint16) bool {
 	return false
 }
 
-// chooseOwners returns the owners to store for a slot, given its first owner and its list of
+// chooseOwners sets chosen to the owners to store for a slot, given its first owner and its list of
 // candidates.
-func (t *Table) chooseOwners(first uint16, list *candidates, slotHash uint64) owners {
+func (t *Table) chooseOwners(chosen *owners, first uint16, list *candidates, slotHash uint64) {
 	// With a single zone, and the best candidate as first owner, the owners are just the ranking.
 	if len(t.zoning.members) == 1 && first == list[0] {
-		return owners(list[:storedOwners])
+		*chosen = owners(list[:storedOwners])
+		return
 	}
-	chosen := owners{noNode, noNode, noNode, noNode}
-	chosen[0] = first
-	n := t.addOtherZones(&chosen, list, slotHash)
+	*chosen = owners{first, noNode, noNode, noNode}
+	n := t.addOtherZones(chosen, list, slotHash)
 
 	// Fill the remaining positions with the best candidates that are not yet owners. The list is
 	// long enough for that: it has at least storedOwners nodes, or else all nodes.
@@ -76,7 +81,6 @@ func (t *Table) chooseOwners(first uint16, list *candidates, slotHash uint64) ow
 			n++
 		}
 	}
-	return chosen
 }
 
 // addOtherZones adds owners to chosen, which must hold only the first owner. It adds the best node
@@ -132,8 +136,8 @@ func (t *Table) AppendOwners(dst []int, slot, n int) []int {
 		return dst
 	}
 	if n <= storedOwners {
-		for _, node := range t.owners[slot][:n] {
-			dst = append(dst, int(node))
+		for k := range n {
+			dst = append(dst, t.owners.get(slot, k))
 		}
 		return dst
 	}
@@ -144,7 +148,7 @@ func (t *Table) AppendOwners(dst []int, slot, n int) []int {
 // n must be between 1 and the number of nodes.
 func (t *Table) appendRanked(dst []int, slot, n int) []int {
 	// Rank all nodes except the first owner, which is already known.
-	slotHash, first := hashSlot(slot), t.owners[slot][0]
+	slotHash, first := hashSlot(slot), uint16(t.Owner(slot))
 	ranking := make([]rating, 0, len(t.nodes))
 	for i := range t.nodes {
 		if node := uint16(i); node != first {

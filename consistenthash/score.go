@@ -1,6 +1,9 @@
 package consistenthash
 
-import "math/bits"
+import (
+	"math/bits"
+	"slices"
+)
 
 // This file ranks the nodes for one slot (a part of the hash space) by rendezvous hashing.
 //
@@ -49,6 +52,9 @@ type scorer struct {
 	// hashes[i] is the hash of the ID of node i, and weights[i] is its weight.
 	hashes  []uint64
 	weights []uint8
+
+	// hasEqualWeights is true if all nodes have the same weight, which is the usual case.
+	hasEqualWeights bool
 }
 
 // newScorer returns a scorer for nodes.
@@ -57,6 +63,7 @@ func newScorer(nodes []Node) scorer {
 	for i, n := range nodes {
 		s.hashes[i], s.weights[i] = Hash(nodeSeed, n.ID), uint8(n.Weight)
 	}
+	s.hasEqualWeights = !slices.ContainsFunc(nodes, func(n Node) bool { return n.Weight != nodes[0].Weight })
 	return s
 }
 
@@ -85,6 +92,46 @@ func (s *scorer) outranks(slotHash uint64, a, b uint16) bool {
 // the slot.
 func (s *scorer) rateSlot(slot, node uint16) rating {
 	return score(mix(s.hashes[node]^hashSlot(int(slot))), s.weights[node]) | rating(slot)
+}
+
+// rankBest fills list with the best nodes for a slot.
+func (s *scorer) rankBest(list *candidates, slotHash uint64) {
+	if !s.hasEqualWeights || !s.rankByHash(list, slotHash) {
+		s.rank(list, slotHash, 0)
+	}
+}
+
+// rankByHash is a faster form of rank for nodes of equal weight. It orders them by their mixed
+// hashes, and so computes no logarithms. It returns false, and leaves list undefined, in the rare
+// case that two hashes are too close to decide the order (see decisiveHashGap).
+func (s *scorer) rankByHash(list *candidates, slotHash uint64) bool {
+	// best holds the best ratings so far, sorted. The last is that of the best node that does not fit
+	// into list. A rating here has the inverted hash in place of the score, so the lowest is still
+	// the best.
+	const worst = 1<<64 - 1 // its index is noNode
+	best := [maxCandidates + 1]rating{worst, worst, worst, worst, worst, worst, worst, worst, worst}
+	for i, h := range s.hashes {
+		r := rating(^mix(h^slotHash))&^(1<<16-1) | rating(i)
+		if r > best[maxCandidates] {
+			continue
+		}
+		// Insert r in order, without a branch that the processor could mispredict.
+		last := min(i, maxCandidates)
+		for k, b := range best[:last] {
+			best[k], r = min(b, r), max(b, r)
+		}
+		best[last] = r
+	}
+	for i := range min(len(s.hashes), maxCandidates) {
+		// The factor of 2 allows for the bits of the hashes that the indexes have replaced.
+		if best[i+1]-best[i] < 2*decisiveHashGap {
+			return false
+		}
+	}
+	for i := range list {
+		list[i] = best[i].index()
+	}
+	return true
 }
 
 // rank fills list with the best nodes for a slot. It ignores nodes whose rating is below minRating.

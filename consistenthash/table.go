@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/peercache/peercache/internal/base/tablehook"
 )
 
 // This file defines Table and builds one from a list of nodes. Keys are hashed to a fixed number of
@@ -44,7 +46,7 @@ type Node struct {
 }
 
 // A Table assigns slots to nodes. It is immutable and safe for concurrent use. The zero
-// Table has no nodes. A Table takes about 1.5 MiB, whatever the number of nodes.
+// Table has no nodes. A Table takes at most 130 KiB with up to 8 nodes, and 1.1 to 1.6 MiB with more.
 type Table struct {
 	// nodes is sorted by ID. The other fields refer to a node by its index in this slice.
 	nodes []Node
@@ -58,17 +60,12 @@ type Table struct {
 	// digest is the result of Digest.
 	digest uint64
 
-	// candidates holds the best-ranked nodes of each slot, and owners holds the owners that were
-	// chosen for it. Both are nil if there are no nodes.
-	candidates *[Slots]candidates
-	owners     *[Slots]owners
+	// owners holds the owners that were chosen for each slot.
+	owners packedOwners
 
-	// firstOwners is a bit-packed copy of the first owner of each slot, so that Owner seldom has
-	// to wait for main memory. Each slot takes 1<<logWidth bits: the smallest of 1, 2, 4, 8 and 16
-	// that can hold a node's index. With up to 16 nodes, that is at most 32 KiB in all, compared
-	// with 512 KiB for owners.
-	firstOwners []uint16
-	logWidth    uint
+	// candidates holds the best-ranked nodes of each slot. Once the table is built, only With uses
+	// them. They take 1 MiB, so a table of up to maxCandidates nodes drops them, as does compact.
+	candidates *[Slots]candidates
 }
 
 // New returns the table for the given nodes. The result does not depend on their order or on the
@@ -107,7 +104,7 @@ func normalize(nodes []Node) []Node {
 // build computes a table from scratch. The nodes must be normalized.
 func build(nodes []Node) *Table {
 	t := newTable(nodes)
-	t.fill(func(slot int, slotHash uint64) { t.scorer.rank(&t.candidates[slot], slotHash, 0) })
+	t.fill(func(slot int, slotHash uint64) { t.scorer.rankBest(&t.candidates[slot], slotHash) })
 	return t
 }
 
@@ -116,7 +113,7 @@ func build(nodes []Node) *Table {
 func newTable(nodes []Node) *Table {
 	t := &Table{nodes: nodes, scorer: newScorer(nodes), zoning: newZoning(nodes)}
 	if len(nodes) > 0 {
-		t.candidates, t.owners = new([Slots]candidates), new([Slots]owners)
+		t.candidates = new([Slots]candidates)
 	}
 	return t
 }
@@ -131,12 +128,13 @@ func (t *Table) fill(rank func(slot int, slotHash uint64)) {
 	}
 	// Caps affect very few slots, so begin by assuming that each slot's best candidate is its
 	// first owner.
+	chosen := new([Slots]owners)
 	forEachSlotRange(workersFor(len(t.nodes)), func(from, to int) {
 		for slot := from; slot < to; slot++ {
 			slotHash := hashSlot(slot)
 			rank(slot, slotHash)
 			list := &t.candidates[slot]
-			t.owners[slot] = t.chooseOwners(list[0], list, slotHash)
+			t.chooseOwners(&chosen[slot], list[0], list, slotHash)
 		}
 	})
 
@@ -144,23 +142,31 @@ func (t *Table) fill(rank func(slot int, slotHash uint64)) {
 	counts, moved := match(&t.scorer, t.nodes, t.candidates)
 	t.counts = counts
 	for _, p := range moved {
-		t.owners[p.slot] = t.chooseOwners(p.node, &t.candidates[p.slot], hashSlot(p.slot))
+		t.chooseOwners(&chosen[p.slot], p.node, &t.candidates[p.slot], hashSlot(p.slot))
 	}
 
-	t.packFirstOwners()
-	t.digest = t.computeDigest()
+	t.owners = packOwners(chosen, len(t.nodes))
+	t.digest = computeDigest(t.nodes, chosen)
+
+	// With builds small tables from scratch, so their candidates would seldom be used. Larger tables
+	// need theirs: without them, a deploy of 15 nodes took 2.5 times the CPU time.
+	if len(t.nodes) <= maxCandidates {
+		t.candidates = nil
+	}
 }
 
-// packFirstOwners computes t.firstOwners and t.logWidth from t.owners.
-func (t *Table) packFirstOwners() {
-	for len(t.nodes) > 1<<(1<<t.logWidth) {
-		t.logWidth++
+func init() {
+	tablehook.Compact = func(t tablehook.Table) tablehook.Table { return t.(*Table).compact() }
+}
+
+// compact returns t without its candidates. It does not modify t.
+func (t *Table) compact() *Table {
+	if t.candidates == nil {
+		return t
 	}
-	t.firstOwners = make([]uint16, Slots<<t.logWidth/16)
-	for slot := range uint(Slots) {
-		bit := slot << t.logWidth
-		t.firstOwners[bit/16] |= t.owners[slot][0] << (bit % 16)
-	}
+	compacted := *t
+	compacted.candidates = nil
+	return &compacted
 }
 
 // smallTableNodes is the number of nodes up to which a table is built on all processors. Such a
@@ -215,13 +221,10 @@ func (t *Table) Len() int { return len(t.nodes) }
 // Owner returns the first owner of slot as an index into [Table.Nodes], or -1 if there are
 // no nodes. The slot must be from 0 to [Slots]-1, as returned by [Slot].
 func (t *Table) Owner(slot int) int {
-	if t.owners == nil {
+	if len(t.nodes) == 0 {
 		return -1
 	}
-	// Extract the slot's 1<<logWidth bits. They never span two elements, because 16 is a multiple
-	// of their number.
-	bit := uint(slot) << t.logWidth
-	return int(t.firstOwners[bit/16]>>(bit%16)) & (1<<(1<<t.logWidth) - 1)
+	return t.owners.get(slot, 0)
 }
 
 // Share returns the fraction of all slots, from 0 to 1, whose first owner is the node with

@@ -36,6 +36,7 @@ func (t *Table) With(nodes []Node) *Table {
 	// ways break even when between a fifth and two fifths of the nodes are new (measured with 20 to
 	// 1,000 nodes).
 	if len(normalized) <= maxCandidates || // there are few nodes
+		t.candidates == nil || // t has dropped its lists
 		4*len(c.joined) > len(normalized) { // more than a quarter of them are new
 		return build(normalized)
 	}
@@ -99,7 +100,7 @@ func (c *change) rank(slot int, slotHash uint64) {
 
 	// Rank the slot from scratch if too few candidates are left.
 	if n < rerankBelow && n < len(c.to.nodes) {
-		c.to.scorer.rank(list, slotHash, 0)
+		c.to.scorer.rankBest(list, slotHash)
 		return
 	}
 	for ; n < maxCandidates; n++ {

@@ -69,8 +69,8 @@ func (c *currentRing) unlock() { c.building.Unlock() }
 // storeLocked publishes r as the current ring.
 //
 // For a while, a ring keeps the ownership tables of the rings that it replaced (r.Recent). They
-// take 1.5 MiB each, and the next ring may be days away, so storeLocked sets a timer to drop them
-// when the last one expires. A process that has left keeps no timer.
+// take memory, and the next ring may be days away, so storeLocked sets a timer to drop them when
+// the last one expires. A process that has left keeps no timer.
 func (c *currentRing) storeLocked(r *ring.Ring) {
 	c.ring.Store(r)
 	if c.expiry != nil {

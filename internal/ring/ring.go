@@ -35,7 +35,8 @@ const (
 	// each other, but not at the same moment.
 	Grace = 60 * time.Second
 
-	// MaxRecent limits the number of replaced tables that a Ring keeps. Each takes 1.5 MiB.
+	// MaxRecent limits the number of replaced tables that a Ring keeps. They are compacted, so each
+	// takes 128 KiB with up to 16 nodes, and 256 KiB with up to 256.
 	MaxRecent = 8
 
 	// NoOwner takes the place of an owner's URL if no owner can serve a key.
@@ -92,7 +93,7 @@ func (r *Ring) Next(self consistenthash.Node, nodes []consistenthash.Node, at in
 	next := &Ring{Version: r.Version + 1, URL: r.URL, Stage: r.Stage, Table: tables.With(r.Table, nodes)}
 
 	// Remember r's table, and the older ones whose grace period is still running.
-	next.Recent = []Recent{{r.Table, r.Self, clock.After(at, Grace)}}
+	next.Recent = []Recent{{tables.Compact(r.Table), r.Self, clock.After(at, Grace)}}
 	for _, old := range r.Recent {
 		if old.Until > at {
 			next.Recent = append(next.Recent, old)
@@ -108,7 +109,7 @@ func (r *Ring) Next(self consistenthash.Node, nodes []consistenthash.Node, at in
 	if r.Alone() && next.Self >= 0 && next.Table.Len() > 1 {
 		// This process has just joined. It never saw the table in which the others owned its keys,
 		// so reconstruct that table for PreviousOwners.
-		next.Recent = slices.Insert(next.Recent, 0, Recent{next.TableWithout(), -1, clock.After(at, Grace)})
+		next.Recent = slices.Insert(next.Recent, 0, Recent{tables.Compact(next.TableWithout()), -1, clock.After(at, Grace)})
 	}
 	return next
 }

@@ -1,7 +1,9 @@
 package ring
 
 import (
+	"runtime"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -82,5 +84,24 @@ func TestStageChangesVersionOnlyIfKeysMayChangeOwner(t *testing.T) {
 		if got := after.Version != before.Version; got != test.newVersion || after.Stage != test.to || before.Stage != test.from {
 			t.Errorf("%v to %v: got %v to %v with a new version: %t, want %t", test.from, test.to, before.Stage, after.Stage, got, test.newVersion)
 		}
+	}
+}
+
+// A replaced table is kept for its owners alone. The rest of it would take 1 MiB.
+func TestReplacedTablesTakeLittleMemory(t *testing.T) {
+	liveHeap := func() int64 {
+		runtime.GC()
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	all := nodes(strings.Split("abcdefghijklmnop", "")...)
+	before := liveHeap()
+	r := Initial(all[0])
+	for n := 11; n <= len(all); n++ {
+		r = r.Next(all[0], all[:n], 0)
+	}
+	if grown := liveHeap() - before; grown > 5<<19 || len(r.Recent) != 7 {
+		t.Errorf("a ring with %d replaced tables takes %d KiB, want 7 tables and at most 2.5 MiB", len(r.Recent), grown>>10)
 	}
 }

@@ -25,9 +25,10 @@ const module = "github.com/peercache/peercache"
 //   - The root and the others below internal may import everything.
 //   - All others use the public API only: cachetest, compat, examples, and the modules beside this one.
 var mayImport = map[string]string{
-	"consistenthash":            "",
+	"consistenthash":            "internal/base/tablehook",
 	"lru":                       "internal/base/lruhook",
 	"internal/base/lruhook":     "",
+	"internal/base/tablehook":   "",
 	"internal/base/address":     "",
 	"internal/typed/cascade":    "",
 	"internal/base/clock":       "",
