@@ -82,6 +82,11 @@ type clientConn struct {
 	firstFree    int32 // index of the first unused entry, or -1 if there is none
 	numPending   int   // number of entries in use
 	pendingBytes int   // total size of their encoded requests
+	pendingUsage usage
+
+	// generation is the high bits of the ID that a new entry of pending starts from. See
+	// shrinkPendingLocked.
+	generation uint64
 
 	retired bool // the connection is to be closed as soon as nothing is pending
 	closed  bool
@@ -146,6 +151,9 @@ type pendingRequest struct {
 	nextFree int32 // in an unused entry, the index of the next unused one, or -1
 }
 
+// pendingRequestBytes is the size of a pendingRequest on a 64-bit machine.
+const pendingRequestBytes = 64
+
 // A call holds the outcome of a request other than a Get.
 type call struct {
 	resp *wire.Response
@@ -166,6 +174,7 @@ func newClientConn(p *peer, body io.ReadWriteCloser, conn net.Conn) *clientConn 
 		wake:            make(chan struct{}, 1),
 		done:            make(chan struct{}),
 		firstFree:       -1,
+		generation:      1,
 		retired:         p.transport.config.CloseWhenIdle,
 		readsWhenParked: -1,
 	}
@@ -302,14 +311,18 @@ func (c *clientConn) writeLoop() {
 // starts the timeout checks if they are off. The caller must set the entry's query or call. The
 // pointer is valid only while c.mu is held, because the table may grow.
 func (c *clientConn) allocRequestLocked(timeout time.Duration) *pendingRequest {
+	if c.numPending == 0 && c.pendingUsage.isOversized(len(c.pending)*pendingRequestBytes) {
+		c.shrinkPendingLocked()
+	}
 	if c.firstFree < 0 {
-		c.pending = append(c.pending, pendingRequest{id: 1<<indexBits | uint64(len(c.pending)), nextFree: -1})
+		c.pending = append(c.pending, pendingRequest{id: c.generation<<indexBits | uint64(len(c.pending)), nextFree: -1})
 		c.firstFree = int32(len(c.pending) - 1)
 	}
 	r := &c.pending[c.firstFree]
 	c.firstFree = r.nextFree
 	r.id += 1 << indexBits
 	c.numPending++
+	c.pendingUsage.note(c.numPending * pendingRequestBytes)
 	c.wasConcurrent = c.numPending > 1
 	if c.isTimerStopped {
 		c.startTimerLocked()
@@ -317,6 +330,18 @@ func (c *clientConn) allocRequestLocked(timeout time.Duration) *pendingRequest {
 	c.countRequestLocked()
 	r.deadline = clock.After(c.lastCheckAt, timeout)
 	return r
+}
+
+// shrinkPendingLocked frees the table of requests, all of whose entries must be unused.
+//
+// The new table must not repeat the IDs of the old one. The peer may still answer a query that has
+// timed out, and a new query with the same ID would get that answer, which is for another key
+// (TestLateAnswerMatchesNoRequestAfterTableShrinks).
+func (c *clientConn) shrinkPendingLocked() {
+	for i := range c.pending {
+		c.generation = max(c.generation, c.pending[i].id>>indexBits)
+	}
+	c.pending, c.firstFree = nil, -1
 }
 
 // freeRequestLocked returns an entry to the free list. If no other request is pending, it also

@@ -128,6 +128,7 @@ func (c *clientConn) dispatch(frame []byte, owned, mayPark bool) (ended *Query, 
 	r := c.findLocked(resp.id)
 	if r == nil {
 		c.mu.Unlock()
+		resp.releaseAnswers()
 		return nil, false, nil // the request has already ended, for example by a timeout
 	}
 	query, call := r.query, r.call
@@ -148,6 +149,7 @@ func (c *clientConn) dispatch(frame []byte, owned, mayPark bool) (ended *Query, 
 	}
 	c.mu.Unlock()
 	if call != nil {
+		resp.releaseAnswers()
 		return nil, false, c.endCall(call, frame)
 	}
 
@@ -169,7 +171,7 @@ func (c *clientConn) dispatch(frame []byte, owned, mayPark bool) (ended *Query, 
 		a.ReceivedAt = receivedAt
 		query.answer(c.peer, a.index, &a.Answer)
 	}
-	clear(resp.answers) // do not keep the values alive; the next response may be a minute away
+	resp.releaseAnswers() // the next response may be a minute away
 	c.countProtocolError(err)
 	if !last {
 		c.mu.Lock()

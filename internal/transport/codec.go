@@ -133,6 +133,7 @@ type getRequest struct {
 // malformed, or has a field that parse does not know. The caller must then decode b with the
 // generated code.
 func (g *getRequest) parse(b []byte) bool {
+	clear(g.Keys) // they would keep a read buffer alive after it has been replaced
 	g.id, g.Get = 0, Get{Keys: g.Keys[:0]}
 	hasGet := false
 	for len(b) > 0 {
@@ -295,6 +296,18 @@ type response struct {
 
 	// answers is reused by each call of parse. The values in it point into the frame.
 	answers []keyAnswer
+}
+
+// maxKeptAnswers is the number of answers for which a response keeps room (arbitrary). A Get is
+// answered with one answer per response, so more are rare.
+const maxKeptAnswers = 32
+
+// releaseAnswers drops the answers of r, whose values keep the memory of their frame alive.
+func (r *response) releaseAnswers() {
+	clear(r.answers)
+	if cap(r.answers) > maxKeptAnswers {
+		r.answers = nil
+	}
 }
 
 // A keyAnswer is the answer for one key, together with that key's index in the request.

@@ -42,11 +42,13 @@ func malformed(err error) error {
 	return fmt.Errorf("%w: %w", wire.ErrMalformed, err)
 }
 
-// An inbox is a read-ahead buffer. It starts small, and doubles whenever a read fills it.
+// An inbox is a read-ahead buffer. It starts small, doubles whenever a read fills it, and shrinks
+// again when it is no longer needed (see usage.go).
 type inbox struct {
 	buf      []byte
 	from, to int // buf[from:to] has been read from the connection, but not yet consumed
 	limit    int // buf may grow to this size or to maxBuffer, whichever is larger
+	usage    usage
 }
 
 // fill moves the unconsumed bytes to the front of the buffer, and then calls read once to add more.
@@ -56,12 +58,23 @@ func (i *inbox) fill(read func([]byte) (int, error)) (int, error) {
 	// If the last read filled the buffer, more bytes have probably arrived, so use a larger one.
 	if limit := max(i.limit, maxBuffer); i.to == len(buf) && len(buf) < limit {
 		buf = make([]byte, min(max(2*len(buf), firstBuffer), limit))
+		i.usage.note(i.to)
 	}
-	i.from, i.to, i.buf = 0, copy(buf, i.buf[i.from:i.to]), buf
+	i.moveTo(buf)
 	n, err := read(buf[i.to:])
 	i.to += n
+
+	// Shrink the buffer after the read, because only now is it known how much was needed.
+	i.usage.note(i.to)
+	if i.usage.isOversized(len(i.buf)) {
+		i.moveTo(make([]byte, max(2*i.to, firstBuffer)))
+		i.usage.note(i.to)
+	}
 	return n, err
 }
+
+// moveTo moves the unconsumed bytes to the front of buf, which becomes the buffer.
+func (i *inbox) moveTo(buf []byte) { i.from, i.to, i.buf = 0, copy(buf, i.buf[i.from:i.to]), buf }
 
 // A frameReader reads frames from a connection. Only one goroutine may use it at a time, but any
 // goroutine may load reads.

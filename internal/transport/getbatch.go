@@ -91,8 +91,12 @@ func (s *serverConn) serveBatch() {
 		s.session.Get(&batch.template, &s.reply)
 	}
 
-	// Keep the slices for reuse, but release the values, because the next batch may be a long way off.
+	// Keep the slices for reuse. But the next batch may be a long way off, so release the values, and
+	// everything that points into the read buffer, which may be replaced by then.
 	clear(batch.answers)
+	clear(batch.keys)
+	clear(batch.template.Keys)
+	batch.template.Cache = nil
 	batch.ids, batch.keys, batch.callerTimeouts, batch.answers =
 		batch.ids[:0], batch.keys[:0], batch.callerTimeouts[:0], batch.answers[:0]
 }

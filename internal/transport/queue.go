@@ -50,6 +50,7 @@ type writer struct {
 	mu      sync.Mutex
 	out     queue // the frames for the next write
 	spare   queue // the frames of the current write; empty between writes
+	usage   usage // of the buffers of out and spare, which swap roles with each write
 	writing bool  // a goroutine is writing, or is about to
 	broken  error // if not nil, the reason why nothing more can be written
 }
@@ -62,10 +63,18 @@ type writer struct {
 func (w *writer) writeQueuedLocked() {
 	w.out, w.spare = w.spare, w.out
 	batch := w.spare
+	written := len(batch.buf)
 	w.mu.Unlock()
 	err := batch.writeTo(w.w)
 	batch.reset()
 	w.mu.Lock()
+	w.usage.note(max(written, len(w.out.buf)))
+	if w.usage.isOversized(max(cap(batch.buf), cap(w.out.buf))) {
+		batch = queue{}
+		if w.out.empty() { // otherwise the next write frees it
+			w.out = queue{}
+		}
+	}
 	w.spare = batch
 	if err != nil && w.broken == nil {
 		w.broken = err

@@ -41,6 +41,7 @@ type rawConn struct {
 	mu          sync.Mutex // guards the fields below
 	isBuffering bool       // true from startBuffering until flush
 	out         []byte     // records that are waiting to be written
+	outUsage    usage
 }
 
 // recordHeaderLen is the size of a TLS record's header. Its last two bytes hold the length of the
@@ -118,7 +119,11 @@ func (c *rawConn) flushLocked() error {
 		return nil
 	}
 	_, err := c.w.Write(c.out)
+	c.outUsage.note(len(c.out))
 	c.out = c.out[:0]
+	if c.outUsage.isOversized(cap(c.out)) {
+		c.out = nil
+	}
 	return err
 }
 

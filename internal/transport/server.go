@@ -25,6 +25,9 @@ import (
 // errHelloRefused ends a connection after the peer was told why its hello is refused.
 var errHelloRefused = errors.New("peercache: the hello was refused")
 
+// keyBytes is the size of an element of Get.Keys on a 64-bit machine.
+const keyBytes = 24
+
 // A serverConn is a connection over which one peer sends requests to this process.
 type serverConn struct {
 	writer
@@ -54,6 +57,7 @@ type serverConn struct {
 
 	session           Session    // nil until the hello is accepted
 	get               getRequest // the Get that was parsed last; reused for each request
+	keysUsage         usage      // of get.Keys
 	batch             getBatch   // Gets that were read but are not yet served
 	reply             connReply  // reused for each request
 	hasBodyDeadline   bool       // the read deadline is for a request that has begun to arrive
@@ -63,7 +67,9 @@ type serverConn struct {
 	// writer.mu guards the fields below.
 
 	// inProgress holds the IDs of the requests that the session will answer later.
-	inProgress map[uint64]struct{}
+	// hasInProgressGrown is true if the map has held more than maxKeptInProgress of them.
+	inProgress         map[uint64]struct{}
+	hasInProgressGrown bool
 
 	// backlog holds the answers that found the write queue full. It is empty unless a goroutine
 	// is writing.
@@ -209,6 +215,9 @@ func (s *serverConn) serveNext() error {
 	if !s.in.ready() {
 		s.serveBatch()
 		s.flush()
+		if s.keysUsage.isOversized(cap(s.get.Keys) * keyBytes) {
+			s.get.Keys = nil
+		}
 	}
 	frame, owned, err := s.in.next()
 	if s.hasBodyDeadline {
@@ -219,7 +228,9 @@ func (s *serverConn) serveNext() error {
 	}
 
 	// The most common forms of Get and Invalidate have hand-written parsers, for speed.
-	if s.get.parse(frame) {
+	isGet := s.get.parse(frame)
+	s.keysUsage.note(len(s.get.Keys) * keyBytes)
+	if isGet {
 		s.serveGet()
 		return nil
 	}

@@ -306,7 +306,15 @@ func (s *serverConn) beginWork(id uint64) {
 		s.heartbeatTimer.Reset(beatInterval)
 	}
 	s.inProgress[id] = struct{}{}
+	if len(s.inProgress) > maxKeptInProgress {
+		s.hasInProgressGrown = true
+	}
 }
+
+// maxKeptInProgress is the number of requests for which serverConn.inProgress keeps room once it is
+// empty (arbitrary). A map never shrinks, so a larger one is replaced. Unlike a buffer, it is not
+// kept for a while, because growing it costs little compared with the loads of so many requests.
+const maxKeptInProgress = 256
 
 // endWork records that a request is no longer in progress. The heartbeats stop with the last one.
 func (s *serverConn) endWork(id uint64) {
@@ -317,8 +325,12 @@ func (s *serverConn) endWork(id uint64) {
 
 func (s *serverConn) endWorkLocked(id uint64) {
 	delete(s.inProgress, id)
-	if len(s.inProgress) == 0 {
-		s.heartbeatTimer.Stop()
+	if len(s.inProgress) > 0 {
+		return
+	}
+	s.heartbeatTimer.Stop()
+	if s.hasInProgressGrown {
+		s.inProgress, s.hasInProgressGrown = make(map[uint64]struct{}), false
 	}
 }
 
