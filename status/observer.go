@@ -314,6 +314,10 @@ type summary struct {
 	entries, bytes, maxBytes  int64
 	running, queued, maxLoads int64
 
+	// processes counts the processes that have the cache, and disabled those in which its MaxBytes is
+	// negative. The latter add nothing to maxBytes.
+	processes, disabled int
+
 	// hasLoader is set if any process has a loader for the cache, or has run a load for GetOrLoad.
 	hasLoader bool
 
@@ -339,10 +343,14 @@ func (c *cluster) summaries() []summary {
 			s.versions[cache.Version] = append(s.versions[cache.Version], n.URL)
 			s.entries += cache.Stats.Entries
 			s.bytes += cache.Stats.Bytes
-			s.maxBytes += cache.Stats.MaxBytes
+			s.maxBytes = addLimit(s.maxBytes, cache.Stats.MaxBytes)
 			s.running += cache.Stats.RunningLoads
 			s.queued += cache.Stats.QueuedLoads
-			s.maxLoads += cache.Stats.MaxLoads
+			s.maxLoads = addLimit(s.maxLoads, cache.Stats.MaxLoads)
+			s.processes++
+			if cache.Stats.MaxBytes < 0 {
+				s.disabled++
+			}
 		}
 	}
 	all := make([]summary, 0, len(byName))

@@ -210,8 +210,8 @@ type cacheRow struct {
 	Hits   string // percentage of Gets answered from the calling process's own memory
 	Spared string // percentage of Gets that did not reach the origin
 
-	Entries, Bytes, MaxBytes, Filled string // Filled is Bytes as a percentage of MaxBytes
-	FilledWidth                      int    // length of the bar for Filled, 0 to 100
+	Entries, Bytes, Filled string // Filled compares Bytes with the limit
+	FilledWidth            int    // length of the bar for Filled, 0 to 100
 
 	LoadPlot, HitPlot plot // loads per second and the hit ratio, over the last minute
 }
@@ -233,8 +233,7 @@ func (v view) CacheRows() []cacheRow {
 			Name: s.name, Gets: rate(r.gets), Loads: rate(r.loads), Overloads: rate(r.overloads), Evictions: rate(r.evictions),
 			Failed: percent(r.loadErrors / r.loads), Trouble: r.showsTrouble(),
 			LoadTime: "–", SlowLoads: "–", Running: count(s.running), Queued: count(s.queued), Hits: percent(r.hits / r.gets),
-			Entries: count(s.entries), Bytes: size(s.bytes), MaxBytes: size(s.maxBytes),
-			Filled: percent(float64(s.bytes) / float64(s.maxBytes)),
+			Entries: count(s.entries), Bytes: size(s.bytes), Filled: s.filled(),
 		}
 		if broken := v.recent.broken[s.name]; len(broken) > 0 {
 			row.Broken, row.Trouble = listHosts(broken), v.recent.current[s.name].showsTrouble()
@@ -263,6 +262,18 @@ func (v view) CacheRows() []cacheRow {
 		rows = append(rows, row)
 	}
 	return rows
+}
+
+// filled describes how full the cache is, as in "12 % of 64 MiB".
+func (s *summary) filled() string {
+	if s.disabled == s.processes {
+		return "disabled"
+	}
+	text := percent(float64(s.bytes)/float64(s.maxBytes)) + " of " + size(s.maxBytes)
+	if s.disabled > 0 {
+		text += fmt.Sprintf("; disabled in %d of %d processes", s.disabled, s.processes)
+	}
+	return text
 }
 
 // showsTrouble reports whether any loads were refused, or too many failed.

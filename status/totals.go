@@ -1,6 +1,10 @@
 package status
 
-import "github.com/peercache/peercache"
+import (
+	"math"
+
+	"github.com/peercache/peercache"
+)
 
 // totals describes how much memory and how many loads all caches use together. The caches of a
 // process can share a memory limit (NodeOptions.MaxBytes) and limits on concurrent loads (Limiters),
@@ -33,12 +37,12 @@ func (v view) Totals() (t totals) {
 		}
 		s := n.Stats
 		if s.MaxBytes > 0 {
-			t.Bytes, t.MaxBytes = t.Bytes+s.Bytes, t.MaxBytes+s.MaxBytes
+			t.Bytes, t.MaxBytes = t.Bytes+s.Bytes, addLimit(t.MaxBytes, s.MaxBytes)
 		} else if n.Error == "" {
 			t.Unlimited++
 		}
 		if s.MaxLoads > 0 {
-			t.RunningLoads, t.MaxLoads = t.RunningLoads+s.RunningLoads, t.MaxLoads+s.MaxLoads
+			t.RunningLoads, t.MaxLoads = t.RunningLoads+s.RunningLoads, addLimit(t.MaxLoads, s.MaxLoads)
 			if used := float64(s.RunningLoads) / float64(s.MaxLoads); used >= mostUsed {
 				mostUsed, t.Busiest = used, s
 			}
@@ -46,3 +50,7 @@ func (v view) Totals() (t totals) {
 	}
 	return t
 }
+
+// addLimit adds one process's limit to a sum of limits. A negative limit counts as 0. The sum stops
+// at math.MaxInt64, which a program may use to mean "no limit".
+func addLimit(sum, limit int64) int64 { return sum + min(max(limit, 0), math.MaxInt64-sum) }

@@ -1,6 +1,8 @@
 package status_test
 
 import (
+	"math"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -55,4 +57,31 @@ func TestPageShowsBytesOfAllCachesWithoutSharedLimits(t *testing.T) {
 			t.Errorf("the page has no total of the bytes, or one of loads:\n%s", page)
 		}
 	})
+}
+
+func TestPageShowsNoNegativeLimit(t *testing.T) {
+	const huge = math.MaxInt64
+	for name, tt := range map[string]struct {
+		nodeLimit int64
+		limits    [2]int64
+		want      string
+	}{
+		"disabled":                   {0, [2]int64{-1, -1}, "<small>disabled</small>"},
+		"disabled, under a node":     {1 << 20, [2]int64{-1, -1}, "use 0 B of the 2.0 MiB that"},
+		"disabled in one process":    {0, [2]int64{1 << 20, -1 << 19}, "<small>0 % of 1.0 MiB; disabled in 1 of 2 processes</small>"},
+		"limits whose sum overflows": {huge, [2]int64{huge, huge}, "<small>0 % of 8388608 TiB</small>"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := cachetest.NewClusterWith(t, 2, func(_ int, opts *peercache.NodeOptions) { opts.MaxBytes = tt.nodeLimit })
+				for i, cache := range cachetest.Caches(c, "users", new(clustertest.Origin).Load, &peercache.Options{MaxLoads: math.MaxInt}) {
+					cache.Resize(tt.limits[i])
+				}
+				page := get(t, status.Handler(c.Node(0), nil), "").Body.String()
+				if negative := regexp.MustCompile(`of (the )?-\d`).FindAllString(page, -1); negative != nil || !strings.Contains(page, tt.want) {
+					t.Errorf("the page has the negative limits %q, or lacks %q", negative, tt.want)
+				}
+			})
+		})
+	}
 }
