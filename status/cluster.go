@@ -80,7 +80,7 @@ type cacheReport struct {
 	HotKeys     []report.HotKey     `json:",omitempty"`
 	Mismatched  [][]byte            `json:",omitempty"` // keys whose values differed from the origin
 	LoaderCalls []report.LoaderCall `json:",omitempty"` // the latest calls of the loader
-	RefusedAgo  time.Duration       `json:",omitempty"` // time since a load was last refused; 0 if never
+	RefusedAgo  time.Duration       `json:",omitempty"` // see refusals.go
 
 	// answerRate is how many requests per second the process answered from memory since the
 	// previous snapshot. It is computed by ratesSince, and weights the process's hot keys.

@@ -24,15 +24,14 @@ type outcome struct {
 	// counts holds plain counts, not rates per second. Only its fields about loads are used.
 	counts rates
 
-	// refusedAgo is the time since a load was last refused, or 0 if no refusal is known.
-	refusedAgo time.Duration
+	refusals refusals
 }
 
 // outcomeOf returns the outcome of a cache's recent loads. It uses the counters, unless they cover
 // fewer calls than the lists of latest calls do. Releases up to v0.4.0 report no such list.
 func (r recent) outcomeOf(cache string) outcome {
 	latest := r.latestCalls[cache]
-	observed := outcome{refusedAgo: latest.refusedAgo}
+	observed := outcome{refusals: latest.refusals}
 	observed.counts.add(r.current[cache], r.currentSpan.Seconds())
 	// Take the smaller count, because loadCalls includes the calls of VerifyEvery and loads does not.
 	if math.Round(min(observed.counts.loadCalls, observed.counts.loads)) < latest.counts.loadCalls {
@@ -48,26 +47,24 @@ func (r recent) outcomeOf(cache string) outcome {
 // broken lists, by cache name, the processes whose loads fail while loads succeed in the others. If
 // a cache has any, its outcome leaves out every process in which its loads keep failing.
 func (c *cluster) takeLoaderCalls(broken map[string][]string) map[string]outcome {
-	byCache, refusedAgo := make(map[string][]report.LoaderCall), make(map[string]time.Duration)
+	byCache, refused := make(map[string][]report.LoaderCall), make(map[string]refusals)
 	for i := range c.Nodes {
 		for j := range c.Nodes[i].Caches {
 			cache := &c.Nodes[i].Caches[j]
-			calls, ago := cache.loaderCalls(), cache.RefusedAgo
+			if !cache.keepsFailing() || len(broken[cache.Name]) == 0 {
+				byCache[cache.Name] = append(byCache[cache.Name], cache.loaderCalls()...)
+				r := refused[cache.Name]
+				r.add(&c.Nodes[i], cache)
+				refused[cache.Name] = r
+			}
 			cache.LoaderCalls, cache.RefusedAgo = nil, 0
-			if cache.keepsFailing() && len(broken[cache.Name]) > 0 {
-				continue
-			}
-			byCache[cache.Name] = append(byCache[cache.Name], calls...)
-			if ago > 0 {
-				refusedAgo[cache.Name] = min(ago, cmp.Or(refusedAgo[cache.Name], ago))
-			}
 		}
 	}
 
 	outcomes := make(map[string]outcome)
 	for name, calls := range byCache {
 		slices.SortFunc(calls, func(a, b report.LoaderCall) int { return cmp.Compare(a.Ago, b.Ago) })
-		o := outcome{refusedAgo: refusedAgo[name]}
+		o := outcome{refusals: refused[name]}
 		for _, call := range calls[:min(len(calls), report.MaxLoaderCalls)] {
 			o.add(call)
 		}

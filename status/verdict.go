@@ -332,22 +332,7 @@ func (c *cluster) judgeCaches() {
 		case lowerBound > verySlowLoadTime && c.oldestAge() < minBaselineAge:
 			c.addProblem("Cache %s: the origin is slow. A typical load takes up to %s.", s.name, age(median))
 		}
-
-		// Stats.Overloads counts refusals of any kind, whereas refusedAgo leaves out the callers of
-		// GetOrLoad that are refused because too many pile up on one key. If that key's functions
-		// fail or find no row, a higher MaxLoads would not help
-		// (TestPageNamesTheLimitThatRefusesCallersOfGetOrLoad).
-		overloads := c.recent.current[s.name].overloads
-		hitLoadLimit := loads.refusedAgo > 0 && loads.refusedAgo < refusalWindow
-		switch {
-		case overloads > 0 && !hitLoadLimit && s.mayUseGetOrLoad:
-			c.addProblem("Cache %s turned away %s a second: too many callers of GetOrLoad wait for a key whose functions return nothing to store. "+
-				"Set ShareErrors if the origin fails, or NotFound and NotFoundTTL if a row is missing.", s.name, rate(overloads))
-		case overloads > 0:
-			c.addProblem("Cache %s turned away %s a second: the loader is too slow for MaxLoads.", s.name, rate(overloads))
-		case hitLoadLimit:
-			c.addProblem("Cache %s turned away keys %s ago: the loader is too slow for MaxLoads.", s.name, age(loads.refusedAgo))
-		}
+		c.judgeRefusals(&s, loads.refusals)
 	}
 }
 

@@ -99,6 +99,10 @@ type LoaderLog interface {
 	// peers load its keys instead (failing.go). It must not block or run the user's code.
 	LoadsKeepFailing(key string, err error)
 
+	// KeyHangs reports that a load was refused because earlier loads of its key are still running
+	// after LoadTimeout. It must not block or run the user's code.
+	KeyHangs()
+
 	// TookFromContext reports that the loader, or a function passed to GetOrLoad, read a value from
 	// its caller's context. It is called on the goroutine that read the value.
 	TookFromContext(value any)

@@ -155,10 +155,16 @@ func (l *loader) refuse(loads []admission.Load, why admission.Reason) {
 		_, limit := l.cfg.Limiter.Usage()
 		err = fmt.Errorf("%w: the Limiter of cache %s has reached its limit (%d), and the load has waited too long", ErrOverloaded, l.cfg.Name, limit)
 	case admission.KeyHangs:
-		err = fmt.Errorf("peercache: %d loads of the key still run after LoadTimeout (%v): the loader of cache %s must return when its context ends: %w",
-			admission.LoadsPerKey, l.cfg.LoadTimeout, l.cfg.Name, context.DeadlineExceeded)
+		err = fmt.Errorf("peercache: cache %s refused to load the key, because %d earlier loads of it are still running after LoadTimeout (%v): "+
+			"make the loader or GetOrLoad function return when its context ends: %w",
+			l.cfg.Name, admission.LoadsPerKey, l.cfg.LoadTimeout, context.DeadlineExceeded)
 	}
-	l.recent.noteRefusal()
+	switch {
+	case why != admission.KeyHangs:
+		l.recent.noteRefusal() // the status page then blames the limit on concurrent loads
+	case l.cfg.Log != nil:
+		l.cfg.Log.KeyHangs()
+	}
 	l.failures.noteRefusal(l.hashes(len(loads), func(i int) admission.Load { return loads[i] }))
 	for _, load := range loads {
 		callOf(load).End(&store.Result{Err: err, Counter: &l.counters.localStripe().overloads})

@@ -60,6 +60,7 @@ type Log struct {
 	// Each limiter allows one message a minute.
 	reloadFailureLimiter clock.Limiter // for ReloadFailed
 	keepFailingLimiter   clock.Limiter // for LoadsKeepFailing
+	keyHangsLimiter      clock.Limiter // for KeyHangs
 	suspectValueLimiter  clock.Limiter // for GotValuesBesideError
 
 	// NoRoom counts its calls for each key in noRoomCounts, and logs only keys that recur.

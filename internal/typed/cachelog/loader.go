@@ -50,6 +50,25 @@ func (l *Log) LoadsKeepFailing(key string, err error) {
 	}
 }
 
+// KeyHangs logs, at most once a minute, that a key is refused because its earlier loads hang. The
+// key is not logged, because it may be personal data. Like ReloadFailed, it logs on a new goroutine.
+//
+// The status page recognizes the message by its beginning.
+func (l *Log) KeyHangs() {
+	if !l.keyHangsLimiter.Allow() {
+		return
+	}
+	function := "the loader"
+	if !l.cfg.HasLoader {
+		function = "the function passed to GetOrLoad"
+	}
+	go func() {
+		l.cfg.Logger().Warn("peercache: loads of a key hang, so new loads of that key are refused until one returns: "+
+			"make "+function+" return when its context ends (a goroutine dump shows where it is stuck)",
+			"cache", l.cfg.Cache, "load_timeout", l.cfg.LoadTimeout)
+	}()
+}
+
 // errorText returns the text of a key's error, shortened for the log.
 func errorText(err error, key string) string {
 	return manyerrors.Clip(wire.ShortenIn(fmt.Sprint(err), key))
