@@ -22,10 +22,10 @@ const usage = `usage:
   peercache clear [-json] [-dial] URL CACHE
   peercache version [-json]
 
-KEY and PREFIX match literally: * is no wildcard.
-URL is the page of package status, such as ` + exampleURL + `
-With -dial, it is the URL of a member, or several with commas, such as http://10.0.0.5:7947,
-and the environment has the cluster's ` + envSecret + ` and ` + envCluster + ".\n"
+KEY and PREFIX match literally: * is not a wildcard.
+URL is the address of the status page, such as ` + exampleURL + `
+With -dial, it is the URL of a member, such as http://10.0.0.5:7947, or a comma-separated list,
+and the environment must hold the cluster's ` + envSecret + ` and ` + envCluster + ".\n"
 
 // operandSyntax lists the operands that each subcommand expects. An operand that ends in "..." may
 // be repeated.
@@ -100,7 +100,7 @@ func parse(args []string) (command, error) {
 
 	// The remaining arguments are operands. Reject a misplaced flag among them.
 	if i := slices.IndexFunc(args, func(arg string) bool { return isFlag(arg, "json", "dial", "prefix", "help") }); i >= 0 && !flagsEnded {
-		return c, fmt.Errorf("the flag %s must stand before the URL; if it is a key, put -- before the URL", args[i])
+		return c, fmt.Errorf("the flag %s must come before the URL; if it is a key, put -- before the URL", args[i])
 	}
 	c.operands = args
 	return c, c.checkOperands()
@@ -119,7 +119,7 @@ func unknownCommandError(name string) error {
 		return errors.New("the command is missing")
 	case strings.Contains(name, "/"):
 		// This looks like a URL. Do not quote it, because it may contain a password.
-		return errors.New("the command must stand before the URL")
+		return errors.New("the command must come before the URL")
 	default:
 		return fmt.Errorf("there is no command %q", name)
 	}

@@ -69,7 +69,7 @@ func TestDialRemovesWithoutPage(t *testing.T) {
 		{secret, "remove -dial -prefix URL/elsewhere,URL users a", exitOK, "removed from all", "b"},
 		{secret, "-json -dial clear URL users", exitOK, `"Done":true`, ""},
 		{secret, "clear -dial URL others", exitFailed, "no member has a cache", "a1 a2 b"},
-		{secret, "remove URL users -dial b", exitUsage, "-dial must stand before the URL", "a1 a2 b"},
+		{secret, "remove URL users -dial b", exitUsage, "-dial must come before the URL", "a1 a2 b"},
 		{secret, "status -dial URL", exitUsage, "a flag of remove and clear", "a1 a2 b"},
 		{secret, "clear -dial http://me:hidden@" + stranger.Listener.Addr().String() + " users", exitFailed, envSecret, "a1 a2 b"},
 		{"", "clear -dial URL users", exitFailed, envSecret, "a1 a2 b"},

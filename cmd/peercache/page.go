@@ -48,7 +48,7 @@ func newPage(address string) (*page, error) {
 	default:
 		return &page{url: u}, nil
 	}
-	return nil, fmt.Errorf("the address is no http or https URL: %s; an example is %s", problem, exampleURL)
+	return nil, fmt.Errorf("the address is not an http or https URL: %s; use a URL such as %s", problem, exampleURL)
 }
 
 // send sends a GET or POST request with the given parameters to the page, and decodes the JSON that
@@ -101,7 +101,7 @@ func (p *page) send(ctx context.Context, method string, params url.Values, answe
 		return fmt.Errorf("the answer is incomplete: %w", err)
 	}
 	if err := json.Unmarshal(p.answer, answer); err != nil {
-		return p.wrongPageError("the answer is not its JSON: " + err.Error())
+		return p.wrongPageError("the response is not the expected JSON: " + err.Error())
 	}
 	return nil
 }

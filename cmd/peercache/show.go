@@ -203,7 +203,7 @@ func remove(ctx context.Context, p *page, params url.Values, out io.Writer) (don
 		return false, err
 	}
 	if !r.Done && len(r.Unacknowledged) == 0 {
-		return false, p.wrongPageError("the answer confirms no removal")
+		return false, p.wrongPageError("the response does not say whether anything was removed")
 	}
 	r.show(out)
 	return r.Done, nil

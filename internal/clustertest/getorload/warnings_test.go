@@ -98,7 +98,7 @@ func TestFunctionThatTakesTransactionIsLoggedOnce(t *testing.T) {
 			log.want(t, 0, "transaction")
 			ask("a", new(transaction), true)
 			ask("b", new(transaction), true)
-			log.want(t, 1, "a function of GetOrLoad has taken a transaction")
+			log.want(t, 1, "a function passed to GetOrLoad has taken a transaction")
 		})
 	}
 }

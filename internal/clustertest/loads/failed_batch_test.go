@@ -19,7 +19,7 @@ import (
 // Values that a batch loader returns beside an error, as after "return lists, rows.Err()".
 
 const (
-	valuesBesideError = "values beside an error"
+	valuesBesideError = "both values and an error"
 	suspectTTL        = 5 * time.Second
 )
 

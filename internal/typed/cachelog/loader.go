@@ -34,8 +34,8 @@ func (l *Log) logReloadFailure(key string, err error, failures int64) {
 	if stack, panicked := l.panicStack(err); panicked {
 		level, attrs = slog.LevelError, append(attrs, "stack", string(stack))
 	}
-	l.cfg.Logger().Log(context.Background(), level, "peercache: a reload has failed, and callers keep getting the cached value: "+
-		"repair the origin or the loader, which gets no values of a caller's context in a reload", attrs...)
+	l.cfg.Logger().Log(context.Background(), level, "peercache: a reload has failed, so callers keep getting the cached value: "+
+		"fix the origin or the loader (a reload's context carries none of the caller's values)", attrs...)
 }
 
 // LoadsKeepFailing logs, at most once a minute, that loads fail so persistently in this process
@@ -84,7 +84,8 @@ func (l *Log) panicStack(err error) (stack []byte, panicked bool) {
 // CheckTTL warns, once, if the program asks for a TTL that is longer than MaxTTL.
 func (l *Log) CheckTTL(ttl time.Duration) {
 	if ttl > l.cfg.MaxTTL && isFirstWarning(&l.warnedOfTTL) {
-		l.cfg.Logger().Warn("peercache: MaxTTL cuts a TTL, so the entry expires earlier: raise Options.MaxTTL, or use a shorter TTL",
+		l.cfg.Logger().Warn("peercache: a TTL is longer than MaxTTL, so the entry will expire early: "+
+			"raise Options.MaxTTL, or use a shorter TTL",
 			"cache", l.cfg.Cache, "ttl", ttl, "max_ttl", l.cfg.MaxTTL)
 	}
 }
@@ -103,9 +104,9 @@ func (l *Log) GotOtherKeys(n int) {
 // key is one of the keys that have a value.
 func (l *Log) GotValuesBesideError(key string, err error) {
 	if l.suspectValueLimiter.Allow() {
-		l.cfg.Logger().Warn("peercache: a batch loader has returned values beside an error, so they may be incomplete, "+
-			"and expire within 5 seconds: return no values after a failed query, "+
-			"or join the error with a KeyErrors and ctx.Err() if the values are complete",
+		l.cfg.Logger().Warn("peercache: a batch loader returned both values and an error, so the values may be incomplete "+
+			"and will expire within 5 seconds: return no values when a query fails; "+
+			"if the values are complete, join the error with a KeyErrors and ctx.Err()",
 			"cache", l.cfg.Cache, "err", errorText(err, key))
 	}
 }
@@ -114,8 +115,8 @@ func (l *Log) GotValuesBesideError(key string, err error) {
 // caller of GetOrLoad gets the function's own result, which does not mention that option.
 func (l *Log) FunctionTimedOut() {
 	if isFirstWarning(&l.warnedOfTimeout) {
-		l.cfg.Logger().Warn("peercache: a function of GetOrLoad has run for LoadTimeout, so its context has ended and a later result is not cached: "+
-			"raise Options.LoadTimeout, unless the origin hangs", "cache", l.cfg.Cache, "load_timeout", l.cfg.LoadTimeout)
+		l.cfg.Logger().Warn("peercache: a function passed to GetOrLoad exceeded LoadTimeout, so its context has ended and its result will not be cached: "+
+			"check whether the origin hangs, and otherwise raise Options.LoadTimeout", "cache", l.cfg.Cache, "load_timeout", l.cfg.LoadTimeout)
 	}
 }
 
@@ -129,8 +130,9 @@ func (l *Log) TookFromContext(value any) {
 	text := "peercache: a loader has taken a transaction from its caller's context, and may cache rows that are rolled back: " +
 		"set Options.HideContext"
 	if !l.cfg.HasLoader {
-		text = "peercache: a function of GetOrLoad has taken a transaction from its caller's context, and may cache rows that are rolled back: " +
-			"inside a transaction, read the origin without the cache (Options.HideContext does not apply to GetOrLoad)"
+		text = "peercache: a function passed to GetOrLoad has taken a transaction from its caller's context, " +
+			"so it may cache rows that are later rolled back: " +
+			"inside a transaction, bypass the cache (Options.HideContext does not apply to GetOrLoad)"
 	}
 	l.cfg.Logger().Warn(text, "cache", l.cfg.Cache, "type", fmt.Sprintf("%T", value))
 }

@@ -62,9 +62,9 @@ func (l *Log) NewLosses() *Losses {
 // LeftOut logs the fields of the value type that are never serialized, if there are any.
 func (l *Losses) LeftOut(fields []string) {
 	if len(fields) > 0 {
-		l.cfg.Logger().Warn("peercache: a value's fields arrive as zero, because they are tagged `json:\"-\"` and are not plain data, "+
-			"or are a sync.Map: if that is intended, as for a secret, add the tag `peercache:\"-\"`; "+
-			"to send them, remove the json tag, or give their struct functions with TypeAs in Options.Types",
+		l.cfg.Logger().Warn("peercache: a value has fields that are not serialized and will be zero, because they are a sync.Map, "+
+			"or are tagged `json:\"-\"` and are not plain data: if that is intended, as for a secret, add the tag `peercache:\"-\"`; "+
+			"otherwise remove the json tag, or use TypeAs in Options.Types to convert their struct",
 			"cache", l.cfg.Cache, "fields", strings.Join(fields, " "))
 	}
 }
@@ -133,37 +133,39 @@ func (l *Losses) takeUnlogged(losses []codec.Loss) (unlogged []codec.Loss) {
 // is logged once.
 func (l *Log) ErrorLosesType(name string, cause error) {
 	if _, isLogged := l.lostErrorTypes.LoadOrStore(name, true); !isLogged {
-		l.cfg.Logger().Warn("peercache: an error reaches other nodes without its type: let the loader return an error of your own "+
-			"with small and plain fields, or give the type functions with TypeAs in Options.Types", "cache", l.cfg.Cache, "type", name, "err", cause)
+		l.cfg.Logger().Warn("peercache: an error reaches other nodes without its type, because it cannot be serialized: "+
+			"return an error type of your own with small, plain fields, or use TypeAs in Options.Types to convert this one", "cache", l.cfg.Cache, "type", name, "err", cause)
 	}
 }
 
 // ErrorLosesFields logs the fields of a listed error type that are never sent, if there are any.
 func (l *Log) ErrorLosesFields(name string, fields []string) {
 	if len(fields) > 0 {
-		l.cfg.Logger().Warn("peercache: an error reaches other nodes without some fields: give the error's type, or the field's, functions "+
-			"with TypeAs in Options.Types, or let the loader return an error of your own", "cache", l.cfg.Cache, "type", name,
+		l.cfg.Logger().Warn("peercache: an error reaches other nodes without some of its fields: "+
+			"use TypeAs in Options.Types to convert the error or those fields, or return an error type of your own", "cache", l.cfg.Cache, "type", name,
 			"fields", strings.Join(fields, "; "))
 	}
 }
 
 // These are the messages for the kind codec.Changed.
 const (
-	changedByMarshalers = "peercache: a value is changed by the Marshal and Unmarshal methods of its type: " +
-		"give the type functions with TypeAs in Options.Types, or, if it is yours, tag the field `peercache:\"-\"` to accept that"
+	changedByMarshalers = "peercache: a value changes when it passes through its type's Marshal and Unmarshal methods: " +
+		"use TypeAs in Options.Types to convert the type or, if you own it, accept the change by tagging the field `peercache:\"-\"`"
 	changedByJSON = "peercache: a value is changed by encoding/json: " +
 		"remove Options.Codec to use the default serialization, or, if the type is yours, tag the field `peercache:\"-\"` to accept that"
 )
 
 // lossMessages holds the messages for all other kinds of losses.
 var lossMessages = map[codec.LossKind]string{
-	codec.TypeLost:  "peercache: a value in an interface loses its type: list the type with TypeOf in Options.Types",
-	codec.EntryLost: "peercache: a value loses the entries of a map whose keys have this type: list the type with TypeOf in Options.Types, or give the struct around the map functions with TypeAs",
+	codec.TypeLost: "peercache: a value in an interface loses its type: list the type with TypeOf in Options.Types",
+	codec.EntryLost: "peercache: a value loses map entries during serialization, because their keys have this type: " +
+		"list the type with TypeOf in Options.Types, or use TypeAs to convert the struct that contains the map",
 	codec.ZoneInKey: "peercache: look-ups in a value's map find nothing, because its keys have times with a zone, " +
 		"which == does not recognize after serialization: use t.UTC() or t.Unix() in the keys and in the look-ups",
-	codec.NotDerived: "peercache: a value's field arrives as zero or changed, because it is tagged `json:\"-\"` and UnmarshalJSON does not restore it: " +
-		"give the type functions with TypeAs in Options.Types, or, if it is yours, remove the tag or add `peercache:\"-\"`",
+	codec.NotDerived: "peercache: a value's field is zero or different after serialization, " +
+		"because it is tagged `json:\"-\"` and UnmarshalJSON does not restore it: " +
+		"use TypeAs in Options.Types to convert the type or, if you own it, remove the tag or add `peercache:\"-\"`",
 	codec.Converted: "peercache: a value is changed by the functions that Options.Types has for its type",
-	codec.Equivalent: "peercache: a value arrives with other unexported fields, but is equal by its own Equal or Cmp method: " +
-		"if that is not enough, give the type functions with TypeAs in Options.Types",
+	codec.Equivalent: "peercache: a value has different unexported fields after serialization, but is equal by its own Equal or Cmp method: " +
+		"if those fields matter, use TypeAs in Options.Types to convert the type",
 }

@@ -52,8 +52,8 @@ func (l *Log) OverMaxValue(size int) {
 func (l *Log) NoRoom(keyHash uint64, size, limit int64) {
 	if l.noRoomCounts.add(keyHash) >= noRoomThreshold && l.noRoomLimiter.Allow() {
 		go func() {
-			l.cfg.Logger().Warn("peercache: a large value finds no room, so Gets fetch or decode it again and again: "+
-				"raise MaxBytes to twenty times its serialized and decoded size together, or split the value",
+			l.cfg.Logger().Warn("peercache: a large value finds no room, so Gets keep fetching or decoding it: "+
+				"raise MaxBytes to twenty times the sum of its serialized and decoded sizes, or split the value",
 				"cache", l.cfg.Cache, "size", size, "limit", limit)
 		}()
 	}
