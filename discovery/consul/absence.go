@@ -34,7 +34,7 @@ var errUnlisted = errors.New("give the client's token " + tokenNeeds + "; if it 
 // An absenceMonitor logs warnings while this node is registered with its agent, but missing from
 // Consul's answers. It is safe for concurrent use.
 type absenceMonitor struct {
-	logger      *slog.Logger
+	logger      func() *slog.Logger
 	url         string        // this node's URL
 	gracePeriod time.Duration // how long the node may be missing before the first warning
 
@@ -63,7 +63,7 @@ func (a *absenceMonitor) noteListed() {
 	a.reason, a.warnAt, a.hasWarned = nil, time.Time{}, false
 	a.mu.Unlock()
 	if hasWarned {
-		a.logger.Info("peercache: consul: this node is listed again", "peer", a.url)
+		a.logger().Info("peercache: consul: this node is listed again", "peer", a.url)
 	}
 }
 
@@ -108,7 +108,7 @@ func (a *absenceMonitor) noteHeartbeat(accepted bool, now time.Time) {
 	}
 	a.mu.Unlock()
 	if warning != nil {
-		a.logger.Warn("peercache: consul: this node is registered, but missing from its own list; it may miss Removes and serve old values",
+		a.logger().Warn("peercache: consul: this node is registered, but missing from its own list; it may miss Removes and serve old values",
 			"peer", a.url, "err", warning)
 	}
 }

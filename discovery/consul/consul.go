@@ -5,6 +5,7 @@
 package consul
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,6 +58,9 @@ type Options struct {
 	// Logger reports problems with Consul, and the recovery from them. Default slog.Default().
 	Logger *slog.Logger
 }
+
+// logger returns the logger for one message. A program may replace the default logger at any time.
+func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()) }
 
 // Follow registers this process with Consul, and keeps the peers of node up to date until ctx ends.
 //
@@ -129,9 +133,6 @@ func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts 
 	if o.TTL == 0 {
 		o.TTL = defaultTTL
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
 	switch {
 	case node == nil:
 		return errors.New("peercache: consul: the node is nil")
@@ -148,7 +149,7 @@ func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts 
 		return errLeft
 	}
 	absence := &absenceMonitor{
-		logger:      o.Logger,
+		logger:      o.logger,
 		url:         node.Self().URL,
 		gracePeriod: max(o.TTL, minGracePeriod),
 	}

@@ -35,7 +35,7 @@ type instanceMeta struct{ id, url, zone, weight string }
 
 // An instanceParser converts Consul's answers to peers. It is not safe for concurrent use.
 type instanceParser struct {
-	logger *slog.Logger
+	logger func() *slog.Logger
 
 	// parsed caches the results for the healthy instances of the previous answer. While an instance
 	// stays listed, it is parsed only once, and logged only once if it is invalid.
@@ -64,7 +64,7 @@ func (p *instanceParser) peers(entries []*api.ServiceEntry) map[string]peercache
 		result, isCached := p.parsed[meta]
 		if !isCached {
 			if result.peer, result.err = meta.peer(); result.err != nil {
-				p.logger.Warn("peercache: consul: ignoring an instance of the service that is not a node",
+				p.logger().Warn("peercache: consul: ignoring an instance of the service that is not a node",
 					"instance", instance.ID, "address", instance.Address, "err", result.err)
 			}
 		}

@@ -26,7 +26,7 @@ const tokenNeeds = "service:write on the service, and node:read on all nodes"
 // only the first failure, the first refusal by Consul's ACLs, and the success that ends the outage.
 // It is not safe for concurrent use.
 type outage struct {
-	logger     *slog.Logger
+	logger     func() *slog.Logger
 	problem    string        // describes the failure in the log, such as "cannot register"
 	maxBackoff time.Duration // upper limit of backoff
 
@@ -48,9 +48,9 @@ func (o *outage) failed(err error) time.Duration {
 	case isACLRefusal(err) && !o.hasLoggedRefusal:
 		// Log a refusal even if it is not the first failure, because it will not go away by itself.
 		o.hasLoggedRefusal = true
-		o.logger.Warn(message, "err", fmt.Errorf("%w: give the client's token %s", err, tokenNeeds))
+		o.logger().Warn(message, "err", fmt.Errorf("%w: give the client's token %s", err, tokenNeeds))
 	case o.backoff == 0: // the first failure
-		o.logger.Warn(message, "err", err)
+		o.logger().Warn(message, "err", err)
 	}
 	o.backoff = min(max(2*o.backoff, minBackoff), o.maxBackoff)
 	return o.backoff - rand.N(o.backoff/2+1)
@@ -59,7 +59,7 @@ func (o *outage) failed(err error) time.Duration {
 // succeeded records a success. If that ends an outage, it logs the recovery and resets the backoff.
 func (o *outage) succeeded() {
 	if o.backoff > 0 {
-		o.logger.Info("peercache: consul: recovered from: " + o.problem)
+		o.logger().Info("peercache: consul: recovered from: " + o.problem)
 	}
 	o.backoff, o.hasLoggedRefusal = 0, false
 }

@@ -99,7 +99,7 @@ func newRegistration(
 		interval:    o.TTL / 3,
 		onForgotten: onForgotten,
 		outage: outage{
-			logger:     o.Logger,
+			logger:     o.logger,
 			problem:    "cannot register, so the other nodes may not know this one",
 			maxBackoff: o.TTL / 3,
 		},
@@ -189,6 +189,6 @@ func (r *registration) deregister(ctx context.Context) {
 		return // the agent no longer knows the instance
 	}
 	if err != nil {
-		r.outage.logger.Warn("peercache: consul: cannot deregister; peers drop this node when its check becomes critical", "err", err)
+		r.outage.logger().Warn("peercache: consul: cannot deregister; peers drop this node when its check becomes critical", "err", err)
 	}
 }

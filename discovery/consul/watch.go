@@ -92,9 +92,9 @@ func newWatcher(
 		node:      node,
 		health:    client.Health(),
 		service:   o.Service,
-		parser:    instanceParser{logger: o.Logger},
+		parser:    instanceParser{logger: o.logger},
 		view:      newView(node.Self(), peers, node.HasJustLeft),
-		outage:    outage{logger: o.Logger, problem: "cannot look up the peers", maxBackoff: maxQueryBackoff},
+		outage:    outage{logger: o.logger, problem: "cannot look up the peers", maxBackoff: maxQueryBackoff},
 		absence:   absence,
 		stateLost: make(chan struct{}, 1),
 	}
@@ -172,7 +172,7 @@ func (w *watcher) lookUp(ctx context.Context, wait time.Duration) (numListed int
 	changed, numNewlyKept := w.view.update(peers, mayBeIncomplete, time.Now())
 	w.needsPublish = w.needsPublish || changed
 	if numNewlyKept > 0 {
-		w.outage.logger.Warn("peercache: consul: peers vanished together; keeping those that say no goodbye, because Consul may have lost its state",
+		w.outage.logger().Warn("peercache: consul: peers vanished together; keeping those that say no goodbye, because Consul may have lost its state",
 			"n", numNewlyKept, "for", keepMissingTime)
 	}
 	return len(peers), nil
@@ -235,7 +235,7 @@ func (w *watcher) publish() error {
 	if err := w.node.SetPeers(peers...); err != nil {
 		return fmt.Errorf("peercache: consul: %w", err)
 	}
-	w.outage.logger.Debug("peercache: consul: new peers", "n", len(peers))
+	w.outage.logger().Debug("peercache: consul: new peers", "n", len(peers))
 	return nil
 }
 

@@ -17,6 +17,7 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,6 +58,9 @@ type Options struct {
 	// Logger reports problems with etcd, and the recovery from them. Default slog.Default().
 	Logger *slog.Logger
 }
+
+// logger returns the logger for one message. A program may replace the default logger at any time.
+func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()) }
 
 // Follow [registers] this process with etcd, and keeps the peers of node up to date until ctx ends.
 // Changes within about 0.2 seconds are applied together. The node is always on its own peer list.
@@ -127,9 +131,6 @@ func newFollower(node *peercache.Node, client *clientv3.Client, opts *Options) (
 	if o.TTL == 0 {
 		o.TTL = defaultTTL
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
 	switch {
 	case node == nil:
 		return nil, errors.New("peercache: etcd: the node is nil")
@@ -152,11 +153,11 @@ func newFollower(node *peercache.Node, client *clientv3.Client, opts *Options) (
 	return &follower{
 		node:   node,
 		client: client,
-		logger: o.Logger,
+		logger: o.logger,
 		prefix: o.Prefix,
 		key:    keyOf(o.Prefix, self.URL),
 		value:  value,
 		ttl:    (o.TTL + time.Second - 1).Truncate(time.Second), // rounded up to whole seconds
-		peers:  newPeerList(o.Prefix, self, o.Logger),
+		peers:  newPeerList(o.Prefix, self, o.logger),
 	}, nil
 }

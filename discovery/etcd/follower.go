@@ -68,7 +68,7 @@ type permanentError struct{ error }
 type follower struct {
 	node   *peercache.Node
 	client *clientv3.Client
-	logger *slog.Logger
+	logger func() *slog.Logger
 	prefix string
 	key    string        // the key of this process's entry
 	value  string        // the value of this process's entry
@@ -141,7 +141,7 @@ func (f *follower) waitToRetry(ctx context.Context, err error) error {
 	if f.failures == 0 {
 		f.warnings = make(warnings)
 	}
-	f.warnings.log(ctx, f.logger, warningFor(err, f.isListed), err,
+	f.warnings.log(ctx, f.logger(), warningFor(err, f.isListed), err,
 		"peer", f.peers.self.URL, "n", len(f.peers.published))
 	select {
 	case <-time.After(retryDelay(f.failures, f.ttl)):
@@ -219,7 +219,7 @@ func (f *follower) session(ctx context.Context) error {
 		return fmt.Errorf("register: %w", err)
 	}
 	f.isListed = true
-	f.versionCheck.Do(func() { warnIfServerTooOld(ctx, f.client, f.logger) })
+	f.versionCheck.Do(func() { warnIfServerTooOld(ctx, f.client, f.logger()) })
 
 	// Watch from the revision after the list, so that no change falls between the two.
 	changes, err := f.watch(ctx, cancel, list.Header.Revision+1)
@@ -227,7 +227,7 @@ func (f *follower) session(ctx context.Context) error {
 		return err
 	}
 	if f.failures > 0 {
-		f.logger.Info("peercache: etcd: connected again", "peer", f.peers.self.URL, "n", len(f.peers.published))
+		f.logger().Info("peercache: etcd: connected again", "peer", f.peers.self.URL, "n", len(f.peers.published))
 	}
 	began := time.Now()
 	err = f.follow(ctx, changes, revisionsOf(list.Kvs), writeRevision)
@@ -333,7 +333,7 @@ func (f *follower) checkConflict(ownEntry *mvccpb.KeyValue) {
 		return
 	}
 	f.conflictLease = id
-	f.logger.Warn("peercache: etcd: another process has registered with this node's URL", "peer", f.peers.self.URL)
+	f.logger().Warn("peercache: etcd: another process has registered with this node's URL", "peer", f.peers.self.URL)
 }
 
 // watch starts to watch the prefix for changes, beginning at revision. cancel must cancel ctx:
@@ -475,6 +475,6 @@ func (f *follower) deregister(ctx context.Context) {
 		return err
 	})
 	if err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		f.logger.Warn("peercache: etcd: cannot deregister; the node stays listed until its lease expires", "peer", f.peers.self.URL, "err", err)
+		f.logger().Warn("peercache: etcd: cannot deregister; the node stays listed until its lease expires", "peer", f.peers.self.URL, "err", err)
 	}
 }

@@ -80,7 +80,7 @@ type peerList struct {
 	prefix string
 	self   peercache.Peer
 	ownKey string // the key of this process's entry
-	logger *slog.Logger
+	logger func() *slog.Logger
 
 	// known holds the entries of the other processes, by etcd key.
 	known map[string]knownEntry
@@ -104,7 +104,7 @@ type knownEntry struct {
 	peer peercache.Peer
 }
 
-func newPeerList(prefix string, self peercache.Peer, logger *slog.Logger) *peerList {
+func newPeerList(prefix string, self peercache.Peer, logger func() *slog.Logger) *peerList {
 	return &peerList{
 		prefix: prefix,
 		self:   self,
@@ -137,7 +137,7 @@ func (l *peerList) put(key string, value []byte) {
 	}
 	known.value = string(value)
 	if p, err := decode(l.prefix, key, value); err != nil {
-		l.logger.Warn("peercache: etcd: ignoring a malformed entry",
+		l.logger().Warn("peercache: etcd: ignoring a malformed entry",
 			"entry", withoutPassword(l.prefix, key), "err", err)
 	} else {
 		known.peer = p

@@ -21,7 +21,9 @@ var (
 	late = peercache.Peer{URL: "http://127.0.0.1:3", Zone: "", Weight: 1}
 )
 
-func newTestList() *peerList { return newPeerList("/p/", self, slog.New(slog.DiscardHandler)) }
+func newTestList() *peerList {
+	return newPeerList("/p/", self, func() *slog.Logger { return slog.New(slog.DiscardHandler) })
+}
 
 // entryOf returns the entry of a peer.
 func entryOf(t *testing.T, p peercache.Peer) *mvccpb.KeyValue {
@@ -192,7 +194,7 @@ func TestWarningAboutEntryOmitsPassword(t *testing.T) {
 	entry := entryOf(t, peercache.Peer{URL: "http://me:hidden@host"})
 	for _, key := range []string{string(entry.Key), "/p/other"} {
 		var log strings.Builder
-		newPeerList("/p/", self, slog.New(slog.NewTextHandler(&log, nil))).put(key, entry.Value)
+		newPeerList("/p/", self, func() *slog.Logger { return slog.New(slog.NewTextHandler(&log, nil)) }).put(key, entry.Value)
 		if got := log.String(); strings.Contains(got, "hidden") || !strings.Contains(got, "@host") {
 			t.Errorf("the log is %q, want the host and no password", got)
 		}
