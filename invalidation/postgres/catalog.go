@@ -181,7 +181,7 @@ func (c *catalog) recheck(ctx context.Context, q *queue) error {
 	f.connected.Store(!c.refuses())
 	c.logRefusals()
 	for _, name := range changed {
-		f.log.Info("clearing the caches of a table, because it was altered", "table", name.String())
+		f.log().Info("clearing the caches of a table, because it was altered", "table", name.String())
 		q.addClears(f.orders[name], 0)
 	}
 	c.clearUnfollowed(q)

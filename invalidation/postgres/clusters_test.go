@@ -166,7 +166,7 @@ func startRegion(db *database, name string) *region {
 	r.cluster = cachetest.NewClusterWith(t, 2, func(_ int, o *peercache.NodeOptions) { o.Logger = slog.New(slog.DiscardHandler) })
 	r.process = cachetest.Each(r.cluster, func(node *peercache.Node) *regionProcess {
 		users, f := NewUsersOfExample(name, node, config, load, 0)
-		f.log = opts.Logger.With("region", name)
+		f.logger = opts.Logger.With("region", name)
 		f.turnPollInterval, f.handoverTimeout = often, time.Minute // so that a slow machine causes no Clear
 		return &regionProcess{users: users, follower: f}
 	})

@@ -162,9 +162,9 @@ func (h *handover) run(stop context.Context, w turnWork) error {
 	}
 	switch {
 	case err == nil:
-		f.log.Info("handed over to another follower")
+		f.log().Info("handed over to another follower")
 	case stop.Err() != nil && !errors.Is(err, errNoSuccessor):
-		f.log.Warn("stopping without a handover: the next follower clears the caches", "err", cmp.Or(context.Cause(ctx), err))
+		f.log().Warn("stopping without a handover: the next follower clears the caches", "err", cmp.Or(context.Cause(ctx), err))
 	}
 	return err
 }
@@ -272,7 +272,7 @@ func (h *handover) takeOver(ctx, stop context.Context, src source, q *queue) err
 	// from it, even if that cache has a proof.
 	caches := f.withDependents(h.toClear())
 	q.addClears(caches, 0)
-	f.log.Info("took over from a follower that has stopped", "kept", len(f.caches)-len(caches), "cleared", len(caches))
+	f.log().Info("took over from a follower that has stopped", "kept", len(f.caches)-len(caches), "cleared", len(caches))
 	return h.exec(ctx, "UNLISTEN "+h.channel)
 }
 

@@ -390,8 +390,8 @@ type Follower struct {
 	orders map[tableName]order
 	order  order
 
-	group string
-	log   *slog.Logger
+	group  string
+	logger *slog.Logger // Options.Logger, which may be nil; see log
 
 	// follow connects, and follows the changes until the session ends. Notifications or
 	// Replication sets it.
@@ -408,7 +408,7 @@ type Follower struct {
 	// tryConnect is the function of the same name, unless a test replaces it.
 	tryConnect func(context.Context, *pgconn.Config) error
 
-	// The next four fields need no lock. Run's goroutine uses them until the Follower begins to
+	// The next five fields need no lock. Run's goroutine uses them until the Follower begins to
 	// follow, and then only the goroutine that reads the changes does.
 
 	// logged records the messages that logOnce has written.
@@ -424,6 +424,10 @@ type Follower struct {
 	// volunteeredAt is when the Follower became the active one by volunteering to replace another.
 	// It is reset once the Follower begins to follow, so a time that remains marks a failed start.
 	volunteeredAt time.Time
+
+	// loggedWait is true if the Follower has logged that it waits for its turn, and has not followed
+	// since.
+	loggedWait bool
 
 	// silence is set while no peer acknowledges removals, and is nil otherwise.
 	silence atomic.Pointer[silence]
@@ -478,7 +482,6 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 	f := &Follower{
 		config:           config.Copy(),
 		tables:           make(map[tableName][]Table),
-		log:              slog.Default(),
 		stallTimeout:     stallTimeout,
 		turnPollInterval: turnPollInterval,
 		handoverTimeout:  handoverTimeout,
@@ -491,7 +494,7 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 		tryConnect: tryConnect,
 	}
 	if opts != nil {
-		f.group, f.log = opts.Group, cmp.Or(opts.Logger, f.log)
+		f.group, f.logger = opts.Group, opts.Logger
 	}
 	if f.config.ConnectTimeout <= 0 || f.config.ConnectTimeout > connectTimeout {
 		f.config.ConnectTimeout = connectTimeout // pgx applies it to each address
@@ -566,7 +569,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			backoff, lastLoggedErr, followedSinceRefusal = minRetry, "", true
 		}
 		if text := err.Error(); text != lastLoggedErr && !errors.Is(err, errGaveWay) {
-			f.log.Warn("not following the database: its changes go unnoticed", "err", err)
+			f.log().Warn("not following the database: its changes go unnoticed", "err", err)
 			lastLoggedErr = text
 		}
 
@@ -630,10 +633,11 @@ type source interface {
 func (f *Follower) runTurn(ctx context.Context, t *turn, src source, q *queue, visible func(context.Context, []uint32) error) error {
 	f.slotWait = slotWait{}
 	f.volunteeredAt = time.Time{}
+	f.loggedWait = false
 	f.skipsClears.Store(false)
 	f.connections.Add(1)
 	f.connected.Store(!t.catalog.refuses())
-	f.log.Info("following the changes of the database", "tables", len(f.tables))
+	f.log().Info("following the changes of the database", "tables", len(f.tables))
 	stop, endTurn := context.WithCancelCause(ctx)
 	defer endTurn(nil)
 	review := func(ctx context.Context) error {
@@ -722,6 +726,9 @@ func (f *Follower) dependentsOf(t Table, row Row) (d dependents, ok bool) {
 	return d, true
 }
 
+// log returns the logger for one message. A program may replace the default logger at any time.
+func (f *Follower) log() *slog.Logger { return cmp.Or(f.logger, slog.Default()) }
+
 // logOnce logs a message, unless it was already logged with the same text, table and column. The
 // details are not compared. table and column may be zero.
 func (f *Follower) logOnce(level slog.Level, text string, table tableName, column string, details ...slog.Attr) {
@@ -737,5 +744,5 @@ func (f *Follower) logOnce(level slog.Level, text string, table tableName, colum
 	if column != "" {
 		attrs = append(attrs, slog.String("column", column))
 	}
-	f.log.LogAttrs(context.Background(), level, text, append(attrs, details...)...)
+	f.log().LogAttrs(context.Background(), level, text, append(attrs, details...)...)
 }

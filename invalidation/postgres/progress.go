@@ -126,13 +126,13 @@ func (p *progress) measureLag(q *queue, walEnd pglogrepl.LSN) (isLagging bool) {
 	switch {
 	case isLagging && now.Sub(p.lastClearAt) > f.stallTimeout:
 		if p.lastClearAt.IsZero() {
-			f.log.Warn("clearing the caches until replication has caught up: split large transactions, also those of other tables, or use Notifications", "lag", lag)
+			f.log().Warn("clearing the caches until replication has caught up: split large transactions, also those of other tables, or use Notifications", "lag", lag)
 		}
 		p.lastClearAt = now
 		f.allChanged(q)
 	case lag == 0 && !p.lastClearAt.IsZero():
 		p.lastClearAt = time.Time{}
-		f.log.Info("replication has caught up")
+		f.log().Info("replication has caught up")
 	}
 	return isLagging
 }

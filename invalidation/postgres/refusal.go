@@ -63,12 +63,12 @@ func (c *catalog) logRefusals() {
 		switch {
 		case l.refusal == f.refusals[name]: // nothing new to log
 		case l.refusal == "":
-			f.log.Info("the set-up of a table is correct again", "table", name.String())
+			f.log().Info("the set-up of a table is correct again", "table", name.String())
 		case l.exists():
-			f.log.Warn(fmt.Sprintf("not following the database for one table: clearing its caches every %v instead", f.stallTimeout),
+			f.log().Warn(fmt.Sprintf("not following the database for one table: clearing its caches every %v instead", f.stallTimeout),
 				"table", name.String(), "err", l.refusal)
 		default:
-			f.log.Warn("not following the database for one table", "table", name.String(), "err", l.refusal)
+			f.log().Warn("not following the database for one table", "table", name.String(), "err", l.refusal)
 		}
 		f.refusals[name] = l.refusal
 	}

@@ -114,7 +114,7 @@ func (f *Follower) clearAll(ctx context.Context) error {
 		return err
 	}
 	if err != nil && ctx.Err() == nil {
-		f.log.Warn("some processes may not have cleared their caches", "err", err)
+		f.log().Warn("some processes may not have cleared their caches", "err", err)
 	}
 	return nil
 }
@@ -179,9 +179,9 @@ func (r *remover) ignorePartial(ctx context.Context, err error) error {
 		return err
 	case r.peersAreBehind.Swap(partial) == partial: // nothing new to log
 	case partial:
-		r.follower.log.Warn("some peers have not acknowledged yet that rows have changed", "err", err)
+		r.follower.log().Warn("some peers have not acknowledged yet that rows have changed", "err", err)
 	default:
-		r.follower.log.Info("all peers acknowledge again that rows have changed")
+		r.follower.log().Info("all peers acknowledge again that rows have changed")
 	}
 	return nil
 }
@@ -287,7 +287,7 @@ func (f *Follower) callCache(ctx context.Context, call func(context.Context) err
 		}
 		err = fmt.Errorf("a method of a Cache panicked: %v", v)
 		if !f.loggedPanic.Swap(true) {
-			f.log.Error("a method of a Cache panicked", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
+			f.log().Error("a method of a Cache panicked", "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
 		}
 	}()
 	return call(ctx)
@@ -303,7 +303,7 @@ func (f *Follower) withoutInvalidKey(c Cache, err error) error {
 		return err
 	}
 	if _, alreadyWarned := f.warnedOfKeys.LoadOrStore(c, true); !alreadyWarned {
-		f.log.Warn("a row names a key or prefix that no key of its cache can have, so old values may stay: "+
+		f.log().Warn("a row names a key or prefix that no key of its cache can have, so old values may stay: "+
 			"spell it as peercache.KeyText or peercache.KeyPrefix does", "err", err)
 	}
 	if partial, ok := errors.AsType[*peercache.PartialError](err); ok {

@@ -75,7 +75,7 @@ func (c *fakeCache) checkCalls(t *testing.T, want ...string) {
 func startRemoving(t *testing.T, q *queue, visible func(context.Context, []uint32) error) (log *bytes.Buffer, ended chan error) {
 	t.Helper()
 	log, ended = new(bytes.Buffer), make(chan error, 1)
-	f := &Follower{log: slog.New(slog.NewTextHandler(log, nil))}
+	f := &Follower{logger: slog.New(slog.NewTextHandler(log, nil))}
 	go func() { ended <- f.remove(t.Context(), q, visible) }()
 	return log, ended
 }

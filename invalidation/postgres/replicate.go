@@ -239,7 +239,7 @@ func (f *Follower) checkBackupReserve(ctx context.Context, s *session) error {
 		return fmt.Errorf("counting the free replication slots: %w", err)
 	}
 	if senders+predecessors < 2 || slots+predecessors < 1 {
-		f.log.Warn("the server has too few free WAL senders or replication slots for a backup: "+slotShortageFix,
+		f.log().Warn("the server has too few free WAL senders or replication slots for a backup: "+slotShortageFix,
 			"senders", senders, "slots", slots)
 	}
 	return nil

@@ -57,7 +57,7 @@ func (f *Follower) clearWhileWaiting(ctx, waitCtx context.Context, s *session, c
 	}
 	if text != w.loggedCause {
 		w.loggedCause = text
-		f.log.Warn(fmt.Sprintf("not following the database yet: it waits for the end of older transactions, and clears the caches every %v meanwhile: "+
+		f.log().Warn(fmt.Sprintf("not following the database yet: it waits for the end of older transactions, and clears the caches every %v meanwhile: "+
 			"end or split long transactions, also those of other databases, or use Notifications", f.stallTimeout), "waits_for", text)
 	}
 	if waited < f.stallTimeout {
@@ -90,7 +90,7 @@ func (f *Follower) mayClear(ctx context.Context, s *session) bool {
 	}
 	// Warn only about the first failure in a series.
 	if alreadyWarned := f.skipsClears.Swap(err != nil); err != nil && !alreadyWarned {
-		f.log.Warn("not clearing the caches while new connections to the database fail: its changes go unnoticed", "err", err)
+		f.log().Warn("not clearing the caches while new connections to the database fail: its changes go unnoticed", "err", err)
 	}
 	return err == nil
 }

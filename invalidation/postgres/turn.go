@@ -151,6 +151,11 @@ func (t *turn) wait(ctx context.Context) error {
 		if acquired || err != nil {
 			return err
 		}
+		if !f.loggedWait {
+			f.loggedWait = true
+			f.log().Info("waiting for another follower of the group to release its advisory lock, "+
+				"which is normal in all processes but one", "group", f.group)
+		}
 		better, err := t.canDoBetter(ctx)
 		if err != nil {
 			return err
@@ -302,10 +307,10 @@ func (t *turn) review(ctx context.Context, q *queue) (giveWay bool, err error) {
 	case time.Since(t.volunteerSince) < volunteerPolls*f.turnPollInterval:
 		// Keep waiting.
 	case slices.Contains(request, isolatedLock):
-		f.log.Warn("giving way to another follower, because this process reaches no peers: check its seeds and its network")
+		f.log().Warn("giving way to another follower, because this process reaches no peers: check its seeds and its network")
 		return true, nil
 	default:
-		f.log.Info("giving way to another follower, which accepts all its tables")
+		f.log().Info("giving way to another follower, which accepts all its tables")
 		return true, nil
 	}
 	return false, err

@@ -85,7 +85,7 @@ func (s snapshot) missing(other snapshot) (xids []uint32) {
 // A visibility finds out which transactions are visible, by querying the server through session.
 type visibility struct {
 	session *session
-	log     *slog.Logger
+	log     func() *slog.Logger
 }
 
 // currentSnapshot returns the snapshot that a new query would use.
@@ -148,7 +148,7 @@ func (v visibility) awaitRunning(ctx context.Context) error {
 // warning if that takes longer than connectTimeout, but keeps waiting. It overwrites xids.
 func (v visibility) await(ctx context.Context, xids []uint32) error {
 	slow := time.AfterFunc(connectTimeout, func() {
-		v.log.Warn("changed rows stay in the cache, because their commits are not visible yet: does a synchronous standby not answer?")
+		v.log().Warn("changed rows stay in the cache, because their commits are not visible yet: does a synchronous standby not answer?")
 	})
 	defer slow.Stop()
 	return v.poll(ctx, xids)
