@@ -380,6 +380,22 @@ type Options struct {
 	// [promise 11]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
 	OriginLag time.Duration
 
+	// PartitionTTL limits how long a removed value can be served during a network partition, in
+	// which Removes don't reach the other side. Set it in all processes, for values such as
+	// permissions. Default 0: values keep their TTL. A negative value means the same. It has no
+	// effect without a Node.
+	//
+	// When a peer goes missing, each process empties the cache. While one is missing, new entries
+	// expire within PartitionTTL, and are never served stale, so a Get fails if its load fails. See
+	// [promise 19], and [NodeStats].PeerMissing.
+	//
+	// A crash looks like a partition, so the origin must bear that load for up to an hour after each
+	// crash, and a cache that only Set fills loses its values. If one cache's loader reads another
+	// cache, both need a PartitionTTL.
+	//
+	// [promise 19]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-19
+	PartitionTTL time.Duration
+
 	// VerifyEvery turns on a background check that finds, in production, writes that were not
 	// followed by a Remove. A second is a good interval. Default 0: the check is off. A negative
 	// value means the same. In a cache without a loader, VerifyEvery compares nothing with the
@@ -609,6 +625,7 @@ func (o *Options) withDefaults() Options {
 	}
 	opts.StaleFor = min(max(opts.StaleFor, 0), maxLifetime)
 	opts.StaleWait = min(max(opts.StaleWait, 0), opts.StaleFor)
+	opts.PartitionTTL = max(opts.PartitionTTL, 0)
 	return opts
 }
 
@@ -621,7 +638,7 @@ func (o *Options) config(name string) *engine.Config {
 		CopyTTL: cmp.Or(o.CopyTTL, defaultCopyTTL), RenewsCopies: o.CopyTTL == 0,
 		StaleFor: o.StaleFor, StaleWait: o.StaleWait,
 		LoadTimeout: o.LoadTimeout, Replicas: o.Replicas, MaxLoads: o.MaxLoads, MaxBatch: o.MaxBatch,
-		OriginLag: o.OriginLag, HideContext: o.HideContext, ShareErrors: o.ShareErrors,
+		OriginLag: o.OriginLag, PartitionTTL: o.PartitionTTL, HideContext: o.HideContext, ShareErrors: o.ShareErrors,
 	}
 	if o.Limiter != nil {
 		cfg.Limiter = o.Limiter.pool

@@ -344,6 +344,11 @@ type NodeStats struct {
 	// [what the process does]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
 	CutOff time.Duration
 
+	// PeerMissing is how long this process has been applying [Options].PartitionTTL because a peer
+	// is missing, or 0 if it is not. It is always 0 if no cache of the node has had that option. The
+	// log and the status page name the peer.
+	PeerMissing time.Duration
+
 	// UnacknowledgedFor is the age of this process's oldest invalidation that a member has not
 	// acknowledged, or 0 if there is none. In a healthy cluster, it is a matter of milliseconds.
 	// Unlike Pending, it leaves out processes that are no longer members.
@@ -403,6 +408,7 @@ func (n *Node) Stats() NodeStats {
 		Pauses:         inv.Pauses,
 		Lag:            inv.Lag,
 		CutOff:         inv.CutOff,
+		PeerMissing:    inv.PeerMissing,
 		LogEntries:     inv.LogEntries,
 		LogBytes:       inv.LogBytes,
 	}

@@ -99,6 +99,9 @@ func (cs *Caches) add(c *Cache) bool {
 	if c.cfg.OnInvalidate != nil {
 		cs.hasAnyCallback.Store(true)
 	}
+	if c.cfg.PartitionTTL > 0 {
+		cs.cluster.Protocol().MissingPeers().Watch()
+	}
 	return true
 }
 
@@ -190,12 +193,19 @@ func (cs *Caches) findForNotify(name string) *Cache {
 }
 
 // DropAll empties all caches. OnInvalidate runs on another goroutine, so the caller may hold locks.
-func (cs *Caches) DropAll() { cs.dropAll(func(s *store.Store) { s.RemovePrefixLocally("") }) }
+func (cs *Caches) DropAll() { dropAll(cs.all(), removeEverything) }
+
+// DropAllWithPartitionTTL is like DropAll, but only for the caches that have a PartitionTTL.
+func (cs *Caches) DropAllWithPartitionTTL() {
+	dropAll(slices.DeleteFunc(cs.all(), func(c *Cache) bool { return c.cfg.PartitionTTL == 0 }), removeEverything)
+}
+
+func removeEverything(s *store.Store) { s.RemovePrefixLocally("") }
 
 // DropAllAtJoin empties all caches of a process that joins a cluster, and does not know what it has
 // missed. [store.Store.DropAllAtJoin] explains how that differs from DropAll.
 func (cs *Caches) DropAllAtJoin() {
-	cs.dropAll((*store.Store).DropAllAtJoin)
+	dropAll(cs.all(), (*store.Store).DropAllAtJoin)
 	cs.WarnOfSetsBeforeJoin()
 }
 
@@ -222,10 +232,10 @@ func (cs *Caches) WarnOfSetsBeforeJoin() {
 	})
 }
 
-// dropAll calls drop for every store, and tells the OnInvalidate of each open cache that all keys
-// were dropped.
-func (cs *Caches) dropAll(drop func(*store.Store)) {
-	for _, c := range cs.all() {
+// dropAll calls drop for every store of the caches, and tells the OnInvalidate of each open one that
+// all keys were dropped.
+func dropAll(caches []*Cache, drop func(*store.Store)) {
+	for _, c := range caches {
 		for _, n := range c.stores() {
 			drop(n.store)
 		}

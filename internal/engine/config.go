@@ -74,7 +74,7 @@ type Config struct {
 	// These fields come from peercache.Options, with the defaults filled in.
 	MaxBytes                                         int64
 	MaxTTL, NotFoundTTL, ErrorTTL, CopyTTL, StaleFor time.Duration
-	StaleWait, LoadTimeout, OriginLag                time.Duration
+	StaleWait, LoadTimeout, OriginLag, PartitionTTL  time.Duration
 	Replicas, MaxLoads, MaxBatch                     int
 	RenewsCopies                                     bool            // the user did not set CopyTTL
 	Limiter                                          *admission.Pool // nil if there is none

@@ -60,7 +60,7 @@ func newNamedStore(cfg *Config, cluster Cluster, mover *handoff.Mover) *namedSto
 	n := &namedStore{cfg: cfg, cluster: cluster, mover: mover, counters: new(counters), store: store.New(store.Config{
 		Name: cfg.Name, MaxBytes: cfg.MaxBytes, Pool: cfg.Pool, Replicas: cfg.Replicas,
 		CopyTTL: cfg.CopyTTL, RenewsCopies: cfg.RenewsCopies, StaleFor: cfg.StaleFor, StaleWait: cfg.StaleWait,
-		ErrorTTL: cfg.ErrorTTL, OriginLag: cfg.OriginLag,
+		ErrorTTL: cfg.ErrorTTL, OriginLag: cfg.OriginLag, PartitionTTL: cfg.PartitionTTL,
 		Decode: cfg.Decode, Measure: cfg.Measure, PanicError: cfg.Errors.Panic, ReloadFailed: cfg.reloadFailed,
 		TooLarge: cfg.TooLarge, NoRoom: cfg.NoRoom,
 		Rings: cluster.Rings(), Log: cluster.Protocol(),

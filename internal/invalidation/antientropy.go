@@ -152,8 +152,9 @@ func (a *antiEntropy) tick() {
 		a.timer.Reset(SyncInterval*3/4 + rand.N(SyncInterval/2))
 	}
 	a.mu.Unlock()
-	// Check for a cut-off here rather than in run, which may be waiting for silent peers.
+	// Check for lost peers here rather than in run, which may be waiting for silent peers.
 	a.protocol.isolation.check()
+	a.protocol.missing.check()
 	a.wake()
 }
 
@@ -542,7 +543,9 @@ func (a *antiEntropy) sendSync(peer string, theirs VersionVector, bootstrap bool
 		}
 		resp, err := call(p.env, peer, &wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{
 			Applied: applied.ToWire(), Beyond: rangesToWire(p.log.outOfOrderRanges()), Bootstrap: bootstrap,
+			Absences: p.missing.absences(nil),
 		}}}, syncTimeout)
+		p.missing.noteSync(peer, resp.GetSync(), err)
 		switch {
 		case err != nil:
 			return nil, err

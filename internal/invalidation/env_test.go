@@ -159,6 +159,8 @@ func (e environment) HasOptedOut() bool               { return e.optedOut.Load()
 func (e environment) IsActive() bool                  { return !e.isNonMember() }
 func (e environment) CutOff(int)                      {}
 func (e environment) Reconnected(time.Duration, bool) {}
+func (e environment) PeerMissing([]MissingPeer)       {}
+func (e environment) NoPeerMissing(time.Duration)     {}
 func (e environment) ForgetTombstones(int64)          {}
 
 func (e environment) AllowsUnverified() bool {

@@ -48,6 +48,7 @@
 //     synced (fence.go).
 //   - A process that is cut off from all its peers notices that (isolation.go), and reloads its
 //     older values before it serves them (doubt.go).
+//   - For caches with a PartitionTTL, a process notices that any one peer is missing (missing.go).
 //   - A local copy of a peer's entry is served for more than 10 seconds only while invalidations
 //     seem to be arriving (synchealth.go).
 //   - Long keys are sent in pieces, so that releases up to v0.2.0 pass them on (pieces.go).
@@ -127,6 +128,12 @@ type Environment interface {
 	// values stay in doubt: they may have missed a Remove. Reconnected must not block.
 	Reconnected(after time.Duration, hasDoubts bool)
 
+	// PeerMissing is called when [MissingPeers.Any] has become true, and must empty the caches that
+	// have a PartitionTTL. peers is empty if this process cannot find its seeds. NoPeerMissing is
+	// called when Any has become false again. Neither may wait for the user's code.
+	PeerMissing(peers []MissingPeer)
+	NoPeerMissing(after time.Duration)
+
 	Carrier
 }
 
@@ -171,6 +178,7 @@ type Protocol struct {
 	fence       *Fence             // keeps memory from being served after a pause
 	syncHealth  *SyncHealth        // records when a sync last failed
 	isolation   isolation          // notices when this process is cut off from all peers
+	missing     MissingPeers       // notices when any peer may be behind a partition
 	antiEntropy antiEntropy        // runs the syncs
 	undelivered undeliveredCounter // counts local invalidations that no peer has received
 
@@ -203,6 +211,7 @@ func New(env Environment, table *peers.Table) *Protocol {
 	p.fence = newFence(p.antiEntropy.fenceRaised)
 	p.syncHealth = new(SyncHealth)
 	p.isolation.protocol = p
+	p.missing.protocol = p
 	return p
 }
 
@@ -532,6 +541,8 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		resp.Sync = p.log.respond(theirs, theirOutOfOrder, op.Sync.GetBootstrap())
 		resp.Sync.CatchingUp = catchingUp
 		resp.Sync.MayBeSplit = p.peers.View().MayBeSplit()
+		p.missing.merge(op.Sync.GetAbsences())
+		resp.Sync.Absences = p.missing.absences(op.Sync.GetAbsences())
 		p.undelivered.noteDelivered(resp.GetSync().GetDrawn())
 		p.outbox.retryNow(peer)
 
@@ -647,6 +658,7 @@ type Stats struct {
 	Pauses        int64         // pauses of this process that were long enough to require a sync
 	Lag           time.Duration // how long invalidations have been known to be missing, or 0
 	CutOff        time.Duration // how long this process has known that it is cut off, or 0
+	PeerMissing   time.Duration // how long [MissingPeers.Any] has been true, or 0
 	LogEntries    int64         // invalidations in the log
 	LogBytes      int64         // memory that those invalidations use
 }
@@ -662,6 +674,7 @@ func (p *Protocol) Stats() Stats {
 		Pauses:        p.fence.numPauses.Load(),
 		Lag:           p.log.lag(),
 		CutOff:        p.isolation.duration(),
+		PeerMissing:   p.missing.duration(),
 	}
 	if at := p.lastPartialAt.Load(); at != clock.Past {
 		s.PartialAgo = max(time.Duration(clock.Now()-at), 1)

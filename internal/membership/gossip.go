@@ -98,6 +98,7 @@ type Gossip struct {
 	hasPredecessor atomic.Bool
 
 	seedsFail   atomic.Bool // see SeedsFail
+	isOwnSeed   atomic.Bool // a seed has turned out to be this process's own address
 	hasOptedOut atomic.Bool // see HasOptedOut
 
 	// wg counts the goroutines that Stop waits for. That excludes the goroutines of memberlist and

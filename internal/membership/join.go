@@ -59,6 +59,7 @@ func (g *Gossip) Enter(ctx context.Context, seeds []Seed) error {
 	// Try the seeds, and report why if none of them answered.
 	result := g.trySeeds(ctx, seeds, onContact)
 	g.seedsFail.Store(result.err != nil)
+	g.members.table.SetLacksSeeds(g.Alone() && g.lacksSeeds(result.err))
 	delay := g.startDelayAfter(seeds, result)
 	isDelayed := delay.limit > 0 && g.Alone()
 	isLeaving := !g.host.UnlessLeaving(func() {})

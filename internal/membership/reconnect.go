@@ -78,12 +78,20 @@ func (g *Gossip) reconnect(seeds []Seed) {
 		hasMetOthers = hasMetOthers || !g.Alone()
 		g.seedsFail.Store(err != nil)
 		g.members.table.SetSearching(!hasMetOthers && err != nil && !isAbsent(err))
+		g.members.table.SetLacksSeeds(!hasMetOthers && g.lacksSeeds(err))
 		if !hasMetOthers && err != nil &&
 			(!isAbsent(err) || time.Since(began) > absentSeedsWarningDelay) && // not just an early start
 			g.ctx.Err() == nil { // Stop did not cause the error
 			g.warnOfSeeds(seeds, err)
 		}
 	}
+}
+
+// lacksSeeds reports whether err, the result of trying the seeds, suggests that this process is not
+// meant to be alone. If the other seeds merely don't exist, and this process is a seed itself, it may
+// simply be the only one that is running.
+func (g *Gossip) lacksSeeds(err error) bool {
+	return err != nil && (!isAbsent(err) || !g.isOwnSeed.Load())
 }
 
 // isUnknownAddress reports whether s is an IP address at which no known member gossips.

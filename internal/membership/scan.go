@@ -157,6 +157,7 @@ func (s *scan) try(ctx context.Context, addr string, isOneOfMany, seedHasOthers 
 		return g.failedResult(addr, began, err)
 	}
 	if g.Alone() { // addr led back to this process, which advertises a different address
+		g.isOwnSeed.Store(true)
 		return scanResult{}
 	}
 	s.numExchanges.Add(1)

@@ -188,6 +188,9 @@ func (g *Gossip) beginLookup(seed Seed) *lookup {
 				l.addrs = append(l.addrs, net.JoinHostPort(ip.String(), seed.port))
 			}
 			l.err = err
+			if slices.Contains(l.addrs, g.Addr()) {
+				g.isOwnSeed.Store(true)
+			}
 			close(l.done)
 		})
 	}

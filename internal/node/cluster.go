@@ -149,3 +149,27 @@ func (h *invalidationHost) Reconnected(after time.Duration, hasDoubts bool) {
 	}
 	h.work.Go(func() { h.logger.Info(message, "after", after.Round(time.Second)) })
 }
+
+// PeerMissing empties the caches that have a PartitionTTL, and logs why.
+func (h *invalidationHost) PeerMissing(missing []invalidation.MissingPeer) {
+	h.DropAllWithPartitionTTL()
+	attrs := []any{"fix", "this process has never found a peer: check its seeds"}
+	if len(missing) > 0 {
+		attrs = []any{
+			"peer", missing[0].URL, "n", len(missing), "left", missing[0].Left.Round(time.Second),
+			"fix", "repair the network, or restart the peer at its URL; if it is gone for good, just wait",
+		}
+	}
+	h.work.Go(func() {
+		h.logger.Warn("peercache: a peer is missing, and may be behind a partition: "+
+			"caches with a PartitionTTL were emptied, and now keep values only for that long", attrs...)
+	})
+}
+
+// NoPeerMissing logs that PartitionTTL no longer applies.
+func (h *invalidationHost) NoPeerMissing(after time.Duration) {
+	h.work.Go(func() {
+		h.logger.Info("peercache: no peer is missing any more: new values get their full TTL again",
+			"after", after.Round(time.Second))
+	})
+}

@@ -45,7 +45,7 @@
 //  9. lru: Cache.gatherMu, Pool.gatherMu, Pool.mu, shard.mu
 //  10. transport: clientConn.mu
 //  11. membership: memberList.mu
-//  12. invalidation: outbox.mu, queue.mu, isolation.mu
+//  12. invalidation: outbox.mu, queue.mu, isolation.mu, MissingPeers.mu
 //  13. All others, such as log.mu, Fence.mu and peers.Table.mu. While you hold one of these, lock
 //     only a workgroup's mutex, to start a goroutine.
 package node

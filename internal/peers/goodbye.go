@@ -1,6 +1,7 @@
 package peers
 
 import (
+	"slices"
 	"time"
 
 	"github.com/peercache/peercache/internal/base/clock"
@@ -8,8 +9,9 @@ import (
 
 // This file records goodbyes in clusters whose members come from a list of URLs (SetPeers) and not
 // from gossip. A process that leaves sends its peers a goodbye once it no longer serves from
-// memory. The table remembers that for two purposes: the program that maintains the list can ask
-// who has just left, and cache misses can stop asking the process for its entries.
+// memory. The table remembers that for three purposes: the program that maintains the list can ask
+// who has just left, cache misses can stop asking the process for its entries, and the process does
+// not count as missing.
 //
 // A goodbye does not change the state of the record. A list has only URLs, so a new process (a
 // successor) may already be serving at the same URL, although its hello, the message that opens a
@@ -32,6 +34,7 @@ func (t *Table) NoteGoodbye(url string, boot uint64) {
 	defer t.mu.Unlock()
 	if r := t.findLocked(url, 0); r != nil && url != t.self.URL && (r.Boot == boot || r.Boot == 0) {
 		r.goodbyeUntil = clock.After(clock.Now(), goodbyeTime)
+		r.goodbyeBoot = boot
 		t.markChangedLocked()
 	}
 }
@@ -49,4 +52,18 @@ func (t *Table) HasJustLeft(url string) bool {
 func (v *View) MayBeHandingOff(url string) bool {
 	r := currentRecord(v.byURL[url])
 	return r != nil && r.State == Unlisted && r.goodbyeUntil == clock.Past
+}
+
+// SaidGoodbye reports whether the process with the given URL and boot ID is known to have gone for
+// good, with either source: it has announced its leave, or another process has taken its place. A
+// boot ID of 0 means the URL's member, or else its last member.
+func (v *View) SaidGoodbye(url string, boot uint64) bool {
+	current := currentRecord(v.byURL[url])
+	return slices.ContainsFunc(v.byURL[url], func(r *Record) bool {
+		hasLeft := r.State == Left || r.State == Replaced || r.SourceState == Leaving
+		if boot == 0 {
+			return r == current && (hasLeft || r.goodbyeBoot != 0 && (r.Boot == 0 || r.Boot == r.goodbyeBoot))
+		}
+		return r.goodbyeBoot == boot || r.Boot == boot && hasLeft
+	})
 }

@@ -92,6 +92,10 @@ type Record struct {
 	// goodbyeUntil is the time until which HasJustLeft reports the process's goodbye. It is
 	// clock.Past if there was no goodbye.
 	goodbyeUntil int64
+
+	// goodbyeBoot is the boot ID in the latest goodbye from this URL, or 0. Unlike goodbyeUntil, it
+	// stays when a list that lags behind a deploy names the URL again.
+	goodbyeBoot uint64
 }
 
 // IsMember reports whether the source reports the process as a member. That includes Dead members.
@@ -131,6 +135,7 @@ type Table struct {
 	lastID             uint64               // ID of the newest record
 	version            uint64               // grows with each change, so that views can be ordered
 	isSearching        bool                 // set by SetSearching
+	lacksSeeds         bool                 // set by SetLacksSeeds
 	ignoresDeathProofs bool                 // set by DistrustEnds
 }
 
@@ -379,6 +384,17 @@ func (t *Table) SetSearching(isSearching bool) {
 	defer t.mu.Unlock()
 	if t.isSearching != isSearching {
 		t.isSearching = isSearching
+		t.markChangedLocked()
+	}
+}
+
+// SetLacksSeeds records whether this process has never met a peer, although its seeds suggest that
+// it is not meant to be alone.
+func (t *Table) SetLacksSeeds(lacksSeeds bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lacksSeeds != lacksSeeds {
+		t.lacksSeeds = lacksSeeds
 		t.markChangedLocked()
 	}
 }

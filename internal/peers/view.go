@@ -2,6 +2,7 @@ package peers
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"time"
 
@@ -55,6 +56,7 @@ type View struct {
 	source      Source
 	self        Process
 	isSearching bool
+	lacksSeeds  bool
 
 	// members holds the members, sorted by URL. It includes this process if that is a member.
 	members []*Record
@@ -75,7 +77,7 @@ type View struct {
 // newViewLocked builds a snapshot of the table.
 func (t *Table) newViewLocked() *View {
 	v := &View{
-		version: t.version, source: t.source, self: t.self, isSearching: t.isSearching,
+		version: t.version, source: t.source, self: t.self, isSearching: t.isSearching, lacksSeeds: t.lacksSeeds,
 		byURL: make(map[string][]*Record, len(t.byURL)),
 	}
 
@@ -223,6 +225,15 @@ func (v *View) HasProcess(boot uint64) bool {
 // Knows reports whether url belongs to a member or a former member.
 func (v *View) Knows(url string) bool { return currentRecord(v.byURL[url]) != nil }
 
+// Boot returns the boot ID of the member at url, or else of its last member. It returns 0 if there
+// is neither, or if a List has named a process that has not said hello.
+func (v *View) Boot(url string) uint64 {
+	if r := currentRecord(v.byURL[url]); r != nil {
+		return r.Boot
+	}
+	return 0
+}
+
 // Token returns the token that a connection to url must present in its handshake, or 0 if url
 // belongs to no member or former member. The URL may be this process's own.
 func (v *View) Token(url string) uint64 {
@@ -330,6 +341,23 @@ func (v *View) MayBeSplit() bool {
 		return (r.State.isLost() || r.HasFailed()) && clock.After(r.DroppedAt, SplitTime) > now
 	}
 	return v.isSearching && len(v.others) == 0 || len(v.filter(isRecent)) > 0
+}
+
+// LacksSeeds reports whether this process is alone because it cannot find its seeds. See
+// [Table.SetLacksSeeds].
+func (v *View) LacksSeeds() bool { return v.lacksSeeds && len(v.others) == 0 }
+
+// DeadOrFormerMembers iterates over the URLs that have had a member, but have no living one now. It
+// yields the record of the last member of each.
+func (v *View) DeadOrFormerMembers() iter.Seq[*Record] {
+	return func(yield func(*Record) bool) {
+		for url, records := range v.byURL {
+			r := currentRecord(records)
+			if r != nil && url != v.self.URL && (r.State == Dead || !r.IsMember()) && !yield(r) {
+				return
+			}
+		}
+	}
 }
 
 // filter returns the records of other processes for which keep returns true, sorted by URL.

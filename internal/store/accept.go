@@ -225,6 +225,7 @@ func (s *Store) acceptLocked(sh *shard, key string, r *Result, p *Proof) (Accept
 	if p.call == nil && s.IsClosed() || p.call != nil && p.call.hasEnded {
 		return Needless, wakeUp{}
 	}
+	s.limitToPartitionTTL(&r.Entry) // before its expiry is compared with that of the current entry
 
 	// A fetch does not need the tombstone. If the key was invalidated since the fetch began, the call
 	// was superseded, and gives the value to its callers without storing it.

@@ -23,7 +23,7 @@ type Config struct {
 	Name                                   string
 	MaxBytes                               int64
 	CopyTTL, StaleFor, ErrorTTL, OriginLag time.Duration
-	StaleWait                              time.Duration
+	StaleWait, PartitionTTL                time.Duration
 	Replicas                               int
 
 	// RenewsCopies lets a copy of another process's entry be served for longer than CopyTTL, as long
@@ -121,6 +121,9 @@ type Log interface {
 
 	// SyncHealth returns the monitor that tells since when all invalidations seem to be arriving.
 	SyncHealth() *invalidation.SyncHealth
+
+	// MissingPeers returns the monitor that tells whether a peer may be behind a partition.
+	MissingPeers() *invalidation.MissingPeers
 }
 
 // A Ref points to a Go value whose type is unknown to the store. Only the functions in its Config,

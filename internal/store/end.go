@@ -164,6 +164,7 @@ func (c *Call) endLocked(r *Result, copyTTL time.Duration) (_ wakeUp, ok bool) {
 	if c.IsLoad() && c.lag != nil {
 		r.Entry.expireWithLag(c.lag.kind, c.lag.until)
 	}
+	c.store.limitToPartitionTTL(&r.Entry) // even if it is not stored here, because peers may keep it
 	if c.IsLoad() && !c.ownsEntry {
 		r.Entry.makeCopy(clock.After(clock.Now(), copyTTL))
 	}

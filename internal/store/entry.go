@@ -145,8 +145,9 @@ type Entry struct {
 	// transient means that the entry is only given to the callers that wait for it, and not stored.
 	transient bool
 
-	// provisional means that the entry was loaded so soon after a change that the origin may still
-	// have returned the old value (OriginLag). A provisional entry is never served stale.
+	// provisional means that the entry may be outdated without this process being told: it was loaded
+	// so soon after a change that the origin may still have returned the old value (OriginLag), or
+	// while a peer was missing (PartitionTTL). A provisional entry is never served stale.
 	provisional bool
 
 	// isProtected means that no load could replace the entry, so a full store keeps it while it is
@@ -370,6 +371,9 @@ func (e *Entry) expireWithLag(kind lagKind, until int64) {
 	}
 	e.provisional = e.provisional || kind == knownLag
 }
+
+// expireForGood makes the entry expire no later than until, and keeps it from being served stale.
+func (e *Entry) expireForGood(until int64) { e.expireWithLag(knownLag, until) }
 
 // canBeStale reports whether the entry may be served after its expiry, if its cache has a StaleFor.
 func (e *Entry) canBeStale() bool { return e.kind == HasValue && e.role.may(beStale) && !e.provisional }

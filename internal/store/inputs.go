@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"sync"
 
 	"github.com/peercache/peercache/internal/base/clock"
@@ -10,7 +11,7 @@ import (
 // Inputs tracks how old the entries may be that one call of a loader reads from caches.
 //
 // A loader may build its result from other cached values, such as a page from a user's record. The
-// result must not be trusted for longer than these inputs are. That matters in two cases:
+// result must not be trusted for longer than these inputs are. That matters in three cases:
 //
 //   - With an OriginLag, a process may load and serve an old value until the lag after an
 //     invalidation ends (see originlag.go). The lag ends at a slightly different time in each
@@ -21,6 +22,8 @@ import (
 //     seconds after the entry's load began (see doubt.go). The result then counts as being as old as
 //     its oldest input. Otherwise each level of nested loaders would add those seconds again
 //     (TestCutOffProcessReloadsWhatIsMadeOfOldValues).
+//   - While a peer is missing, entries last for PartitionTTL. For the same reason, the result then
+//     expires with the first of its inputs (TestNestedCachesDoNotAddTheirPartitionTTLs).
 //
 // Call Note for each entry that the loader reads, and Limit for each of its results. The zero value
 // has no inputs. The methods are safe for concurrent use.
@@ -41,10 +44,16 @@ type Inputs struct {
 
 	// staysInDoubt is set if an input is in doubt regardless of its epoch. The result inherits that.
 	staysInDoubt bool
+
+	// partitionExpiry is the earliest expiry of the inputs to which a PartitionTTL applies, or
+	// clock.Past if there are none.
+	partitionExpiry int64
 }
 
 // TracksInputs reports whether an entry that a loader reads from s now must be passed to [Inputs.Note].
-func (s *Store) TracksInputs() bool { return s.cfg.OriginLag > 0 || s.fence.HasDoubts() }
+func (s *Store) TracksInputs() bool {
+	return s.cfg.OriginLag > 0 || s.fence.HasDoubts() || s.usesPartitionTTL()
+}
 
 // Note records that the loader read the entry e from a store.
 func (in *Inputs) Note(from *Store, e *Entry) {
@@ -53,6 +62,10 @@ func (in *Inputs) Note(from *Store, e *Entry) {
 	expiresSoon := from.cfg.OriginLag > 0 && e.expiresAt <= clock.After(clock.Now(), peerSlack)
 	if expiresSoon && (!in.expiresSoon || e.expiresAt < in.firstExpiry) {
 		in.expiresSoon, in.firstExpiry = true, e.expiresAt
+	}
+	// A "not found" that is not cached has just been loaded, whatever its expiry says.
+	if from.usesPartitionTTL() && (!e.transient || e.kind != NotFound) {
+		in.partitionExpiry = min(cmp.Or(in.partitionExpiry, clock.Never), e.expiresAt)
 	}
 	in.staysInDoubt = in.staysInDoubt || e.staysInDoubt
 	switch {
@@ -72,6 +85,9 @@ func (in *Inputs) Limit(load *Call, r *Result) {
 	// The inputs limit the expiry only if a lag of the loaded key ended just before the load began.
 	if in.expiresSoon && load.followsLag != noLag {
 		r.Entry.expireWithLag(load.followsLag, in.firstExpiry)
+	}
+	if in.partitionExpiry != clock.Past && load.store.cfg.PartitionTTL > 0 {
+		r.Entry.expireForGood(in.partitionExpiry)
 	}
 	// Pass on the age of the inputs, if it was measured by the fence of the load's own node.
 	if in.fence == load.store.fence {

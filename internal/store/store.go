@@ -42,11 +42,12 @@ type Store struct {
 	fence *invalidation.Fence
 
 	cfg          Config
-	maxBytes     atomic.Int64             // cfg.MaxBytes, or the argument of the latest Resize
-	evictedBytes atomic.Int64             // see EvictedBytes
-	syncHealth   *invalidation.SyncHealth // tells since when all invalidations seem to arrive
-	ringSeed     uint64                   // the seed of Hash
-	lagTracker   *lagTracker              // times of recent invalidations; nil without an OriginLag
+	maxBytes     atomic.Int64               // cfg.MaxBytes, or the argument of the latest Resize
+	evictedBytes atomic.Int64               // see EvictedBytes
+	syncHealth   *invalidation.SyncHealth   // tells since when all invalidations seem to arrive
+	missingPeers *invalidation.MissingPeers // tells when PartitionTTL applies
+	ringSeed     uint64                     // the seed of Hash
+	lagTracker   *lagTracker                // times of recent invalidations; nil without an OriginLag
 	tombstones   tombstones
 	removals     *removalAccount // counts the memory that is spent on recent invalidations
 	shards       shards
@@ -76,6 +77,7 @@ func New(cfg Config) *Store {
 		fence:        cfg.Log.Fence(),
 		cfg:          cfg,
 		syncHealth:   cfg.Log.SyncHealth(),
+		missingPeers: cfg.Log.MissingPeers(),
 		removals:     removals,
 		ringSeed:     consistenthash.Seed(cfg.Name),
 	}
@@ -164,8 +166,9 @@ func (s *Store) putLocked(key string, e *Entry, at int64) bool {
 	return s.setLocked(key, e, at)
 }
 
-// setLocked is like putLocked, but leaves e.provisional as the caller has set it.
+// setLocked is like putLocked, but does not check whether the origin may have lagged.
 func (s *Store) setLocked(key string, e *Entry, at int64) bool {
+	s.limitToPartitionTTL(e)
 	rec, terms := pack(e, &s.cfg)
 	if s.memory.Set(key, at, rec, terms) {
 		return true

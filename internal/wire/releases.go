@@ -77,6 +77,9 @@ package wire
 //   - Peek.min_versions. It ignores Peek.applied in the requests in which v0.13.0 may have merged
 //     the tombstones of several keys.
 //
+// This code added:
+//   - Absence, in a Sync and a SyncResponse, for PartitionTTL.
+//
 // # Clusters that mix releases
 //
 // docs/upgrading.md has the steps that a user must take. These are further details.

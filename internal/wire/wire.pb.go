@@ -2388,7 +2388,10 @@ type Sync struct {
 	// If true, the sender has just started, and asks for the watermarks with which it should begin.
 	Bootstrap bool `protobuf:"varint,2,opt,name=bootstrap,proto3" json:"bootstrap,omitempty"`
 	// The invalidations that the sender has applied out of order, above its watermarks.
-	Beyond        []*Range `protobuf:"bytes,3,rep,name=beyond,proto3" json:"beyond,omitempty"`
+	Beyond []*Range `protobuf:"bytes,3,rep,name=beyond,proto3" json:"beyond,omitempty"`
+	// The processes that the sender cannot reach. Only services with a PartitionTTL have any. Releases
+	// up to v0.14.0 neither set nor read this field, here and in a SyncResponse.
+	Absences      []*Absence `protobuf:"bytes,4,rep,name=absences,proto3" json:"absences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2444,6 +2447,13 @@ func (x *Sync) GetBeyond() []*Range {
 	return nil
 }
 
+func (x *Sync) GetAbsences() []*Absence {
+	if x != nil {
+		return x.Absences
+	}
+	return nil
+}
+
 // A SyncResponse is the answer to a Sync.
 //
 // A sequence number up to through that is in neither invalidations nor pruned is unknown to the
@@ -2478,7 +2488,9 @@ type SyncResponse struct {
 	Forgotten uint64 `protobuf:"fixed64,11,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
 	// If true, the responder may itself lack recent invalidations, because it has only just started,
 	// resumed after a pause, or got peers.
-	CatchingUp    bool `protobuf:"varint,12,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	CatchingUp bool `protobuf:"varint,12,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	// The processes that the responder cannot reach, and those in Sync.absences that have said goodbye.
+	Absences      []*Absence `protobuf:"bytes,13,rep,name=absences,proto3" json:"absences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2597,6 +2609,86 @@ func (x *SyncResponse) GetCatchingUp() bool {
 	return false
 }
 
+func (x *SyncResponse) GetAbsences() []*Absence {
+	if x != nil {
+		return x.Absences
+	}
+	return nil
+}
+
+// An Absence names a process that may be behind a partition. If neither of the last two fields is
+// set, the sender only suspects that. A message has at most 32, and the receiver ignores any more.
+type Absence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	// The boot ID of the process, or 0 if the sender has never met a process at the URL.
+	Boot uint64 `protobuf:"fixed64,2,opt,name=boot,proto3" json:"boot,omitempty"`
+	// How much longer the process counts as missing, unless it comes back. At most an hour.
+	MissingMs uint64 `protobuf:"varint,3,opt,name=missing_ms,json=missingMs,proto3" json:"missing_ms,omitempty"`
+	// If true, the process is not missing: it has left, or another process has taken over its URL.
+	SaidGoodbye   bool `protobuf:"varint,4,opt,name=said_goodbye,json=saidGoodbye,proto3" json:"said_goodbye,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Absence) Reset() {
+	*x = Absence{}
+	mi := &file_peercache_wire_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Absence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Absence) ProtoMessage() {}
+
+func (x *Absence) ProtoReflect() protoreflect.Message {
+	mi := &file_peercache_wire_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Absence.ProtoReflect.Descriptor instead.
+func (*Absence) Descriptor() ([]byte, []int) {
+	return file_peercache_wire_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Absence) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *Absence) GetBoot() uint64 {
+	if x != nil {
+		return x.Boot
+	}
+	return 0
+}
+
+func (x *Absence) GetMissingMs() uint64 {
+	if x != nil {
+		return x.MissingMs
+	}
+	return 0
+}
+
+func (x *Absence) GetSaidGoodbye() bool {
+	if x != nil {
+		return x.SaidGoodbye
+	}
+	return false
+}
+
 // A Range is a run of consecutive sequence numbers of one boot.
 type Range struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2612,7 +2704,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_peercache_wire_proto_msgTypes[22]
+	mi := &file_peercache_wire_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2716,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[22]
+	mi := &file_peercache_wire_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2729,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{22}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Range) GetBoot() uint64 {
@@ -2682,7 +2774,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_peercache_wire_proto_msgTypes[23]
+	mi := &file_peercache_wire_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +2786,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[23]
+	mi := &file_peercache_wire_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +2799,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{23}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Probe) GetSuspect() *Member {
@@ -2728,7 +2820,7 @@ type Announce struct {
 
 func (x *Announce) Reset() {
 	*x = Announce{}
-	mi := &file_peercache_wire_proto_msgTypes[24]
+	mi := &file_peercache_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2740,7 +2832,7 @@ func (x *Announce) String() string {
 func (*Announce) ProtoMessage() {}
 
 func (x *Announce) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[24]
+	mi := &file_peercache_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2753,7 +2845,7 @@ func (x *Announce) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announce.ProtoReflect.Descriptor instead.
 func (*Announce) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{24}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Announce) GetState() State {
@@ -2782,7 +2874,7 @@ type OptOut struct {
 
 func (x *OptOut) Reset() {
 	*x = OptOut{}
-	mi := &file_peercache_wire_proto_msgTypes[25]
+	mi := &file_peercache_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2886,7 @@ func (x *OptOut) String() string {
 func (*OptOut) ProtoMessage() {}
 
 func (x *OptOut) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[25]
+	mi := &file_peercache_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2899,7 @@ func (x *OptOut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OptOut.ProtoReflect.Descriptor instead.
 func (*OptOut) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{25}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *OptOut) GetReceiver() uint64 {
@@ -2843,7 +2935,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_peercache_wire_proto_msgTypes[26]
+	mi := &file_peercache_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +2947,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[26]
+	mi := &file_peercache_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +2960,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{26}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{27}
 }
 
 // A Member is a process of the cluster, as gossip describes it.
@@ -2888,7 +2980,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_peercache_wire_proto_msgTypes[27]
+	mi := &file_peercache_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2900,7 +2992,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[27]
+	mi := &file_peercache_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2913,7 +3005,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{27}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Member) GetUrl() string {
@@ -2977,7 +3069,7 @@ type Report struct {
 
 func (x *Report) Reset() {
 	*x = Report{}
-	mi := &file_peercache_wire_proto_msgTypes[28]
+	mi := &file_peercache_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2989,7 +3081,7 @@ func (x *Report) String() string {
 func (*Report) ProtoMessage() {}
 
 func (x *Report) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[28]
+	mi := &file_peercache_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3002,7 +3094,7 @@ func (x *Report) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Report.ProtoReflect.Descriptor instead.
 func (*Report) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{28}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Report) GetKey() []byte {
@@ -3045,7 +3137,7 @@ type Remove struct {
 
 func (x *Remove) Reset() {
 	*x = Remove{}
-	mi := &file_peercache_wire_proto_msgTypes[29]
+	mi := &file_peercache_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3149,7 @@ func (x *Remove) String() string {
 func (*Remove) ProtoMessage() {}
 
 func (x *Remove) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[29]
+	mi := &file_peercache_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3162,7 @@ func (x *Remove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Remove.ProtoReflect.Descriptor instead.
 func (*Remove) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{29}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Remove) GetKeys() [][]byte {
@@ -3107,7 +3199,7 @@ type Removal struct {
 
 func (x *Removal) Reset() {
 	*x = Removal{}
-	mi := &file_peercache_wire_proto_msgTypes[30]
+	mi := &file_peercache_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3211,7 @@ func (x *Removal) String() string {
 func (*Removal) ProtoMessage() {}
 
 func (x *Removal) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[30]
+	mi := &file_peercache_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3224,7 @@ func (x *Removal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Removal.ProtoReflect.Descriptor instead.
 func (*Removal) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{30}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Removal) GetUnacknowledged() []*Unacknowledged {
@@ -3161,7 +3253,7 @@ type Unacknowledged struct {
 
 func (x *Unacknowledged) Reset() {
 	*x = Unacknowledged{}
-	mi := &file_peercache_wire_proto_msgTypes[31]
+	mi := &file_peercache_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3173,7 +3265,7 @@ func (x *Unacknowledged) String() string {
 func (*Unacknowledged) ProtoMessage() {}
 
 func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
-	mi := &file_peercache_wire_proto_msgTypes[31]
+	mi := &file_peercache_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3186,7 +3278,7 @@ func (x *Unacknowledged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unacknowledged.ProtoReflect.Descriptor instead.
 func (*Unacknowledged) Descriptor() ([]byte, []int) {
-	return file_peercache_wire_proto_rawDescGZIP(), []int{31}
+	return file_peercache_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Unacknowledged) GetUrl() string {
@@ -3386,11 +3478,12 @@ const file_peercache_wire_proto_rawDesc = "" +
 	"\vprovisional\x18\n" +
 	" \x01(\bR\vprovisional\x12\x18\n" +
 	"\asettled\x18\v \x01(\bR\asettled\x12\x19\n" +
-	"\bfrom_set\x18\f \x01(\bR\afromSet\"\x92\x01\n" +
+	"\bfrom_set\x18\f \x01(\bR\afromSet\"\xca\x01\n" +
 	"\x04Sync\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12\x1c\n" +
 	"\tbootstrap\x18\x02 \x01(\bR\tbootstrap\x120\n" +
-	"\x06beyond\x18\x03 \x03(\v2\x18.peercache.wire.v1.RangeR\x06beyond\"\xfc\x03\n" +
+	"\x06beyond\x18\x03 \x03(\v2\x18.peercache.wire.v1.RangeR\x06beyond\x126\n" +
+	"\babsences\x18\x04 \x03(\v2\x1a.peercache.wire.v1.AbsenceR\babsences\"\xb4\x04\n" +
 	"\fSyncResponse\x12:\n" +
 	"\aapplied\x18\x01 \x01(\v2 .peercache.wire.v1.VersionVectorR\aapplied\x12E\n" +
 	"\rinvalidations\x18\x02 \x03(\v2\x1f.peercache.wire.v1.InvalidationR\rinvalidations\x120\n" +
@@ -3408,7 +3501,14 @@ const file_peercache_wire_proto_rawDesc = "" +
 	" \x01(\bR\adiffers\x12\x1c\n" +
 	"\tforgotten\x18\v \x01(\x06R\tforgotten\x12\x1f\n" +
 	"\vcatching_up\x18\f \x01(\bR\n" +
-	"catchingUp\"]\n" +
+	"catchingUp\x126\n" +
+	"\babsences\x18\r \x03(\v2\x1a.peercache.wire.v1.AbsenceR\babsences\"q\n" +
+	"\aAbsence\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +
+	"\x04boot\x18\x02 \x01(\x06R\x04boot\x12\x1d\n" +
+	"\n" +
+	"missing_ms\x18\x03 \x01(\x04R\tmissingMs\x12!\n" +
+	"\fsaid_goodbye\x18\x04 \x01(\bR\vsaidGoodbye\"]\n" +
 	"\x05Range\x12\x12\n" +
 	"\x04boot\x18\x01 \x01(\x06R\x04boot\x12\x14\n" +
 	"\x05first\x18\x02 \x01(\x06R\x05first\x12\x12\n" +
@@ -3495,7 +3595,7 @@ func file_peercache_wire_proto_rawDescGZIP() []byte {
 }
 
 var file_peercache_wire_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_peercache_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_peercache_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_peercache_wire_proto_goTypes = []any{
 	(Status)(0),            // 0: peercache.wire.v1.Status
 	(State)(0),             // 1: peercache.wire.v1.State
@@ -3521,16 +3621,17 @@ var file_peercache_wire_proto_goTypes = []any{
 	(*Entry)(nil),          // 21: peercache.wire.v1.Entry
 	(*Sync)(nil),           // 22: peercache.wire.v1.Sync
 	(*SyncResponse)(nil),   // 23: peercache.wire.v1.SyncResponse
-	(*Range)(nil),          // 24: peercache.wire.v1.Range
-	(*Probe)(nil),          // 25: peercache.wire.v1.Probe
-	(*Announce)(nil),       // 26: peercache.wire.v1.Announce
-	(*OptOut)(nil),         // 27: peercache.wire.v1.OptOut
-	(*Members)(nil),        // 28: peercache.wire.v1.Members
-	(*Member)(nil),         // 29: peercache.wire.v1.Member
-	(*Report)(nil),         // 30: peercache.wire.v1.Report
-	(*Remove)(nil),         // 31: peercache.wire.v1.Remove
-	(*Removal)(nil),        // 32: peercache.wire.v1.Removal
-	(*Unacknowledged)(nil), // 33: peercache.wire.v1.Unacknowledged
+	(*Absence)(nil),        // 24: peercache.wire.v1.Absence
+	(*Range)(nil),          // 25: peercache.wire.v1.Range
+	(*Probe)(nil),          // 26: peercache.wire.v1.Probe
+	(*Announce)(nil),       // 27: peercache.wire.v1.Announce
+	(*OptOut)(nil),         // 28: peercache.wire.v1.OptOut
+	(*Members)(nil),        // 29: peercache.wire.v1.Members
+	(*Member)(nil),         // 30: peercache.wire.v1.Member
+	(*Report)(nil),         // 31: peercache.wire.v1.Report
+	(*Remove)(nil),         // 32: peercache.wire.v1.Remove
+	(*Removal)(nil),        // 33: peercache.wire.v1.Removal
+	(*Unacknowledged)(nil), // 34: peercache.wire.v1.Unacknowledged
 }
 var file_peercache_wire_proto_depIdxs = []int32{
 	4,  // 0: peercache.wire.v1.Request.hello:type_name -> peercache.wire.v1.Hello
@@ -3541,21 +3642,21 @@ var file_peercache_wire_proto_depIdxs = []int32{
 	17, // 5: peercache.wire.v1.Request.peek:type_name -> peercache.wire.v1.Peek
 	18, // 6: peercache.wire.v1.Request.push:type_name -> peercache.wire.v1.Push
 	22, // 7: peercache.wire.v1.Request.sync:type_name -> peercache.wire.v1.Sync
-	25, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
-	28, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
-	30, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
-	26, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
-	31, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
+	26, // 8: peercache.wire.v1.Request.probe:type_name -> peercache.wire.v1.Probe
+	29, // 9: peercache.wire.v1.Request.members:type_name -> peercache.wire.v1.Members
+	31, // 10: peercache.wire.v1.Request.report:type_name -> peercache.wire.v1.Report
+	27, // 11: peercache.wire.v1.Request.announce:type_name -> peercache.wire.v1.Announce
+	32, // 12: peercache.wire.v1.Request.remove:type_name -> peercache.wire.v1.Remove
 	14, // 13: peercache.wire.v1.Request.relay:type_name -> peercache.wire.v1.Relay
 	8,  // 14: peercache.wire.v1.Request.callers:type_name -> peercache.wire.v1.Callers
-	27, // 15: peercache.wire.v1.Request.opt_out:type_name -> peercache.wire.v1.OptOut
+	28, // 15: peercache.wire.v1.Request.opt_out:type_name -> peercache.wire.v1.OptOut
 	4,  // 16: peercache.wire.v1.Response.hello:type_name -> peercache.wire.v1.Hello
 	0,  // 17: peercache.wire.v1.Response.status:type_name -> peercache.wire.v1.Status
 	11, // 18: peercache.wire.v1.Response.answers:type_name -> peercache.wire.v1.Answer
 	23, // 19: peercache.wire.v1.Response.sync:type_name -> peercache.wire.v1.SyncResponse
-	29, // 20: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
+	30, // 20: peercache.wire.v1.Response.list:type_name -> peercache.wire.v1.Member
 	20, // 21: peercache.wire.v1.Response.receipt:type_name -> peercache.wire.v1.Receipt
-	32, // 22: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
+	33, // 22: peercache.wire.v1.Response.removal:type_name -> peercache.wire.v1.Removal
 	15, // 23: peercache.wire.v1.Response.relayed:type_name -> peercache.wire.v1.Relayed
 	1,  // 24: peercache.wire.v1.Hello.state:type_name -> peercache.wire.v1.State
 	6,  // 25: peercache.wire.v1.VersionVector.detail:type_name -> peercache.wire.v1.Detail
@@ -3567,7 +3668,7 @@ var file_peercache_wire_proto_depIdxs = []int32{
 	0,  // 31: peercache.wire.v1.Answer.shared_error:type_name -> peercache.wire.v1.Status
 	5,  // 32: peercache.wire.v1.Set.begun:type_name -> peercache.wire.v1.VersionVector
 	16, // 33: peercache.wire.v1.Invalidate.invalidations:type_name -> peercache.wire.v1.Invalidation
-	29, // 34: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
+	30, // 34: peercache.wire.v1.Invalidate.ended:type_name -> peercache.wire.v1.Member
 	13, // 35: peercache.wire.v1.Relay.invalidate:type_name -> peercache.wire.v1.Invalidate
 	5,  // 36: peercache.wire.v1.Peek.applied:type_name -> peercache.wire.v1.VersionVector
 	5,  // 37: peercache.wire.v1.Peek.min_versions:type_name -> peercache.wire.v1.VersionVector
@@ -3576,21 +3677,23 @@ var file_peercache_wire_proto_depIdxs = []int32{
 	19, // 40: peercache.wire.v1.Push.guest:type_name -> peercache.wire.v1.Guest
 	5,  // 41: peercache.wire.v1.Entry.version:type_name -> peercache.wire.v1.VersionVector
 	5,  // 42: peercache.wire.v1.Sync.applied:type_name -> peercache.wire.v1.VersionVector
-	24, // 43: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
-	5,  // 44: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
-	16, // 45: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
-	24, // 46: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
-	5,  // 47: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
-	5,  // 48: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
-	29, // 49: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
-	1,  // 50: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
-	1,  // 51: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
-	33, // 52: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
-	53, // [53:53] is the sub-list for method output_type
-	53, // [53:53] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	25, // 43: peercache.wire.v1.Sync.beyond:type_name -> peercache.wire.v1.Range
+	24, // 44: peercache.wire.v1.Sync.absences:type_name -> peercache.wire.v1.Absence
+	5,  // 45: peercache.wire.v1.SyncResponse.applied:type_name -> peercache.wire.v1.VersionVector
+	16, // 46: peercache.wire.v1.SyncResponse.invalidations:type_name -> peercache.wire.v1.Invalidation
+	25, // 47: peercache.wire.v1.SyncResponse.pruned:type_name -> peercache.wire.v1.Range
+	5,  // 48: peercache.wire.v1.SyncResponse.through:type_name -> peercache.wire.v1.VersionVector
+	5,  // 49: peercache.wire.v1.SyncResponse.start:type_name -> peercache.wire.v1.VersionVector
+	24, // 50: peercache.wire.v1.SyncResponse.absences:type_name -> peercache.wire.v1.Absence
+	30, // 51: peercache.wire.v1.Probe.suspect:type_name -> peercache.wire.v1.Member
+	1,  // 52: peercache.wire.v1.Announce.state:type_name -> peercache.wire.v1.State
+	1,  // 53: peercache.wire.v1.Member.state:type_name -> peercache.wire.v1.State
+	34, // 54: peercache.wire.v1.Removal.unacknowledged:type_name -> peercache.wire.v1.Unacknowledged
+	55, // [55:55] is the sub-list for method output_type
+	55, // [55:55] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_peercache_wire_proto_init() }
@@ -3620,7 +3723,7 @@ func file_peercache_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peercache_wire_proto_rawDesc), len(file_peercache_wire_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   32,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,436 @@
+package invalidation
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/peercache/peercache/internal/base/clock"
+	"github.com/peercache/peercache/internal/peers"
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// This file finds out whether a peer is missing, for the caches that have a PartitionTTL. Suppose
+// that a partition separates processes A and B from C and D:
+//
+//  1. Each process syncs once a second with the next member in the order of URLs. Wherever the
+//     partition runs, one such sync on each side crosses it. Here B's sync with C fails.
+//  2. B now suspects C. It retries, and names C in its syncs with other peers, so A tries C too.
+//  3. Nobody knows of a goodbye from C, and after two seconds of failures C is missing. B empties
+//     its caches, and so does every process to which B reports that. D and A likewise miss each
+//     other.
+//  4. C removes a key, but A and B never hear of it. They still stop serving the old value, because
+//     their new entries expire within PartitionTTL (see store/partition.go).
+//  5. A deploy replaces A and B. The new processes never knew C, but they inherit the report, and
+//     pass it on for the rest of its hour.
+//  6. The network heals, and a sync with C succeeds. Once no peer has been missing for settleTime,
+//     entries get their full TTL again.
+//
+// A crash looks the same, even if the process is proven dead, because a firewall that rejects
+// packets can imitate the proof. So C stays missing until one of these happens:
+//
+//   - A sync with its URL succeeds, even if another process now answers there.
+//   - Some peer knows that C said goodbye. Reports name the process so that peers can correct them.
+//     Otherwise a process that overlooked a goodbye, for example during a pause, would cost the
+//     whole cluster an hour (TestMissedGoodbyeIsCorrectedByPeers).
+//   - C has not been a member for missingTime.
+//
+// A report about a member counts at once, but the receiver passes it on only after its own syncs
+// with that member have failed. Otherwise the report would circulate after the member is back.
+//
+// A process without such a cache suspects nobody, and adds nothing to its syncs. It only keeps and
+// passes on the reports of its peers, because it may create such a cache later.
+
+const (
+	// missingTime is how long a former member counts as missing. There has to be a limit, because a
+	// lost machine looks like a partition. An hour leaves time for a repair (arbitrary).
+	missingTime = time.Hour
+
+	// suspicionTime is how long syncs with a peer must keep failing before it is missing. That rides
+	// out a lost connection, and leaves time to ask other peers about a goodbye.
+	suspicionTime = 2 * time.Second
+
+	// longSuspicionTime replaces suspicionTime where failures are normal for a while: if this process
+	// has never met the peer, which may still be starting, or if this process is leaving, and so no
+	// longer gets every goodbye.
+	longSuspicionTime = peers.ListingTime
+
+	// settleTime is how long the caches stay on PartitionTTL after the last missing peer is back.
+	// Without it, a peer that stalls every few seconds would empty the caches each time
+	// (TestFlappingPeerEmptiesCachesOnce).
+	settleTime = 20 * time.Second
+
+	// witnesses is how many random peers a process tells about a new suspect in each SyncInterval.
+	witnesses = 3
+
+	// maxAbsences limits the processes that one message names, and maxSuspects those that a process
+	// keeps because peers named them. If there are more, each message names a random part of them.
+	maxAbsences = 32
+	maxSuspects = 1024
+)
+
+// MissingPeers tracks the peers that may be behind a partition. Its methods are safe for concurrent
+// use. Times are readings of package clock.
+type MissingPeers struct {
+	protocol *Protocol
+
+	isWatching atomic.Bool // Watch was called
+	isAny      atomic.Bool // see Any; written with mu held
+
+	mu       sync.Mutex // guards the fields below
+	suspects map[process]*suspect
+
+	// boots holds the boot ID in each peer's latest answer to a sync. With a list of peers, the table
+	// of peers learns a boot ID only when that peer connects to this process.
+	boots map[string]uint64
+
+	// seedsFailingSince is when this process was first seen to lack its seeds, or clock.Past.
+	seedsFailingSince int64
+
+	// beganAt is when Any became true, and endsAt is when it becomes false unless a peer is missing
+	// again before.
+	beganAt, endsAt int64
+}
+
+// A process identifies a peer. boot is 0 if this process knows only the URL, from a list of peers.
+type process struct {
+	url  string
+	boot uint64
+}
+
+// A suspect is a process that may be missing.
+type suspect struct {
+	verdict      verdict
+	failingSince int64 // when the first sync failed, or clock.Past if none has
+	until        int64 // when the suspect is forgotten; moves on while it is a member
+}
+
+// A verdict is what has become of a suspect.
+type verdict uint8
+
+const (
+	undecided verdict = iota
+	missing
+	saidGoodbye // according to a peer, or to its own refusal of a sync
+)
+
+// MissingPeers returns the process's record of missing peers.
+func (p *Protocol) MissingPeers() *MissingPeers { return &p.missing }
+
+// Watch makes this process look for missing peers from now on.
+func (m *MissingPeers) Watch() { m.isWatching.Store(true) }
+
+// Any reports whether a peer is missing, or was within the last settleTime. It becomes true before
+// [Environment.PeerMissing] is called, and is always false before Watch.
+func (m *MissingPeers) Any() bool { return m.isAny.Load() }
+
+// check is called once per SyncInterval. It updates the suspects and Any, and starts the syncs that
+// find out more.
+func (m *MissingPeers) check() {
+	p := m.protocol
+	view, now := p.peers.View(), clock.Now()
+	var toSync []string
+
+	m.mu.Lock()
+	if m.isWatching.Load() && !p.isNonMember() {
+		maps.DeleteFunc(m.boots, func(url string, _ uint64) bool { return !view.Knows(url) })
+		m.suspectFormerMembersLocked(view)
+		toSync = m.nextMemberLocked(view)
+	}
+	toSync = append(toSync, m.reviewSuspectsLocked(view, now)...)
+	begins := (m.lacksSeedsLocked(view, now) || len(m.listLocked(now)) > 0) && m.prolongLocked(now)
+	ends := now >= m.endsAt && m.isAny.Swap(false)
+	beganAt := m.beganAt
+	m.mu.Unlock()
+
+	if begins {
+		p.env.PeerMissing(m.List())
+	} else if ends {
+		p.env.NoPeerMissing(time.Duration(now - beganAt))
+	}
+	slices.Sort(toSync)
+	for _, peer := range slices.Compact(toSync) {
+		p.env.Go(func() { _ = p.antiEntropy.sync(peer) }) // noteSync gets the result
+	}
+}
+
+// suspectFormerMembersLocked suspects the processes that died or were dropped without a goodbye. A
+// URL at which this process has never met anybody is no loss: a list that lags behind a deploy
+// names processes that left before this one started (TestListThatLagsBehindDeployCostsNothing).
+func (m *MissingPeers) suspectFormerMembersLocked(view *peers.View) {
+	for r := range view.DeadOrFormerMembers() {
+		until := clock.After(r.DroppedAt, missingTime)
+		if r.IsMember() {
+			until = clock.After(clock.Now(), missingTime)
+		}
+		if who := m.processAtLocked(view, r.URL); who.boot != 0 && until > clock.Now() && !view.SaidGoodbye(who.url, who.boot) {
+			m.suspectLocked(who, until)
+		}
+	}
+}
+
+// nextMemberLocked returns the active member that follows this process in the order of URLs, or
+// nothing if there is none. After the last URL comes the first.
+func (m *MissingPeers) nextMemberLocked(view *peers.View) []string {
+	urls := view.Awaited()
+	self, _ := slices.BinarySearch(urls, m.protocol.url)
+	for i := range urls {
+		who := m.processAtLocked(view, urls[(self+i)%len(urls)])
+		if view.Member(who.url).IsInRing() && !view.SaidGoodbye(who.url, who.boot) && m.suspects[who] == nil {
+			return []string{who.url}
+		}
+	}
+	return nil
+}
+
+// reviewSuspectsLocked forgets the suspects that no longer matter, and returns the URLs to sync with
+// in order to learn more about the others.
+func (m *MissingPeers) reviewSuspectsLocked(view *peers.View, now int64) (toSync []string) {
+	if len(m.suspects) == 0 {
+		return nil
+	}
+	recipients, hasNews := m.protocol.Recipients().Peers, false
+	for who, s := range m.suspects {
+		isLatestAtURL := view.Knows(who.url) && m.processAtLocked(view, who.url) == who
+		isMember := isLatestAtURL && view.IsMember(who.url)
+		if isMember && s.verdict != saidGoodbye {
+			s.until = clock.After(now, missingTime)
+		}
+		switch {
+		case s.until <= now,
+			view.SaidGoodbye(who.url, who.boot),
+			who.boot == 0 && !isMember,               // the list no longer has a URL at which nobody was met
+			s.verdict == undecided && !isLatestAtURL: // no sync could decide
+			delete(m.suspects, who)
+			continue
+		case s.verdict == undecided:
+			toSync = append(toSync, who.url)
+		case s.verdict == missing && slices.Contains(recipients, who.url) && rand.N(len(recipients)) < maxRetries:
+			// See whether it is back. In a large cluster, the members take turns as in addRetries.
+			toSync = append(toSync, who.url)
+		}
+		hasNews = hasNews || s.verdict != saidGoodbye && s.failingSince != clock.Past &&
+			clock.After(s.failingSince, longSuspicionTime) > now
+	}
+	toSync = toSync[:min(len(toSync), maxRetries)] // a random part, because of the map's order
+	if hasNews {
+		for _, i := range rand.Perm(len(recipients))[:min(len(recipients), witnesses)] {
+			toSync = append(toSync, recipients[i])
+		}
+	}
+	return toSync
+}
+
+// lacksSeedsLocked reports whether this process has looked for its cluster in vain for
+// longSuspicionTime. It then counts as missing a peer, although it can name none.
+func (m *MissingPeers) lacksSeedsLocked(view *peers.View, now int64) bool {
+	if !view.LacksSeeds() {
+		m.seedsFailingSince = clock.Past
+		return false
+	}
+	m.seedsFailingSince = cmp.Or(m.seedsFailingSince, now)
+	return clock.After(m.seedsFailingSince, longSuspicionTime) <= now
+}
+
+// prolongLocked records that a peer is missing now, and reports whether that has made Any true. If
+// so, the caller must call [Environment.PeerMissing] after it has released m.mu.
+func (m *MissingPeers) prolongLocked(now int64) (begins bool) {
+	m.endsAt = clock.After(now, settleTime)
+	if begins = m.isWatching.Load() && !m.isAny.Swap(true); begins {
+		m.beganAt = now
+	}
+	return begins
+}
+
+// noteSync records the result of a Sync request to peer. err is nil if the peer sent resp.
+func (m *MissingPeers) noteSync(peer string, resp *wire.SyncResponse, err error) {
+	if err != nil {
+		m.noteFailure(peer, err)
+		return
+	}
+	m.mu.Lock()
+	maps.DeleteFunc(m.suspects, func(who process, _ *suspect) bool { return who.url == peer })
+	if m.isWatching.Load() {
+		if m.boots == nil {
+			m.boots = make(map[string]uint64)
+		}
+		m.boots[peer] = resp.GetBoot()
+	}
+	m.mu.Unlock()
+	m.merge(resp.GetAbsences())
+}
+
+// noteFailure makes an active member a suspect, and makes a suspect missing if its syncs have kept
+// failing for long enough.
+func (m *MissingPeers) noteFailure(peer string, err error) {
+	p := m.protocol
+	if p.isNonMember() || p.env.Context().Err() != nil {
+		return // the failure may be due to this process's own state
+	}
+	view, now := p.peers.View(), clock.Now()
+	m.mu.Lock()
+	who := m.processAtLocked(view, peer)
+	if m.isWatching.Load() && isActivePeer(view, peer) && !view.SaidGoodbye(who.url, who.boot) {
+		m.suspectLocked(who, clock.After(now, missingTime))
+	}
+	s := m.suspects[who]
+	refused, isRefusal := errors.AsType[*wire.RefusedError](err)
+	switch {
+	case s == nil || s.verdict != undecided && !isRefusal:
+	case isRefusal && refused.Status == wire.Status_DRAINING:
+		if refused.Boot == who.boot || refused.Boot == 0 || who.boot == 0 {
+			s.verdict = saidGoodbye
+		}
+	case s.verdict == undecided:
+		s.failingSince = cmp.Or(s.failingSince, now)
+		timeout := suspicionTime
+		if who.boot == 0 || !p.env.IsActive() {
+			timeout = longSuspicionTime
+		}
+		if clock.After(s.failingSince, timeout) <= now {
+			s.verdict = missing
+		}
+	}
+	begins := s != nil && s.verdict == missing && m.prolongLocked(now)
+	m.mu.Unlock()
+	if begins {
+		p.env.PeerMissing(m.List())
+	}
+}
+
+// absences returns what this process has to report in a Sync or its response: the missing peers, and
+// the suspects that have failed to answer. theirs is the list in the Sync that is being answered, or
+// nil. The result begins with those of its processes that are known to have said goodbye.
+func (m *MissingPeers) absences(theirs []*wire.Absence) (ours []*wire.Absence) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, a := range theirs[:min(len(theirs), maxAbsences)] {
+		s := m.suspects[process{a.GetUrl(), a.GetBoot()}]
+		if s != nil && s.verdict == saidGoodbye || m.protocol.peers.View().SaidGoodbye(a.GetUrl(), a.GetBoot()) {
+			ours = append(ours, &wire.Absence{Url: a.GetUrl(), Boot: a.GetBoot(), SaidGoodbye: true})
+		}
+	}
+	for who, s := range m.suspects {
+		a := &wire.Absence{Url: who.url, Boot: who.boot}
+		switch {
+		case len(ours) == maxAbsences:
+			return ours
+		case s.verdict == missing && who.boot != 0:
+			a.MissingMs = uint64(time.Duration(max(s.until-clock.Now(), 0)).Milliseconds())
+			ours = append(ours, a)
+		case s.verdict != saidGoodbye && s.failingSince != clock.Past:
+			ours = append(ours, a)
+		}
+	}
+	return ours
+}
+
+// merge takes in the absences that a peer has reported.
+func (m *MissingPeers) merge(reported []*wire.Absence) {
+	if len(reported) == 0 {
+		return
+	}
+	view, now := m.protocol.peers.View(), clock.Now()
+	var believed []MissingPeer
+	m.mu.Lock()
+	for _, a := range reported[:min(len(reported), maxAbsences)] {
+		who, left := process{a.GetUrl(), a.GetBoot()}, min(wire.Duration(a.GetMissingMs()), missingTime)
+		s := m.suspects[who]
+		switch {
+		case s != nil && a.GetSaidGoodbye():
+			s.verdict = saidGoodbye
+			continue
+		case a.GetSaidGoodbye(), s != nil && s.verdict == saidGoodbye, view.SaidGoodbye(who.url, who.boot),
+			who.url == m.protocol.url, len(who.url) > wire.MaxText:
+			continue
+		case isActivePeer(view, who.url):
+			m.suspectLocked(m.processAtLocked(view, who.url), clock.After(now, missingTime))
+		case left > 0 && who.boot != 0 && (s != nil || len(m.suspects) < maxSuspects):
+			// Keep the known end unless the report is about a later loss. A report gains its time in
+			// transit at each hop, so always taking the later end would put it off again and again.
+			until := clock.After(now, left)
+			if s = m.suspectLocked(who, until); until > clock.After(s.until, time.Minute) {
+				s.until = until
+			}
+			s.verdict = missing
+		}
+		if left > 0 {
+			believed = append(believed, MissingPeer{who.url, left})
+		}
+	}
+	begins := len(believed) > 0 && m.prolongLocked(now)
+	m.mu.Unlock()
+	if begins {
+		m.protocol.env.PeerMissing(believed)
+	}
+}
+
+// suspectLocked returns the suspect who. If there is none, it adds one that is kept until the given
+// time.
+func (m *MissingPeers) suspectLocked(who process, until int64) *suspect {
+	if m.suspects == nil {
+		m.suspects = make(map[process]*suspect)
+	}
+	if m.suspects[who] == nil {
+		m.suspects[who] = &suspect{until: until}
+	}
+	return m.suspects[who]
+}
+
+// processAtLocked returns the member at url, or else the last process that was a member there.
+func (m *MissingPeers) processAtLocked(view *peers.View, url string) process {
+	return process{url, cmp.Or(view.Boot(url), m.boots[url])}
+}
+
+// isActivePeer reports whether url belongs to another member that owns keys. A member that is still
+// joining serves nothing, so it does no harm if it cannot be reached.
+func isActivePeer(view *peers.View, url string) bool {
+	return view.IsMember(url) && view.Member(url).IsInRing()
+}
+
+// A MissingPeer describes a missing process.
+type MissingPeer struct {
+	URL string
+
+	// Left is how much longer the process counts as missing if it does not come back. The time
+	// does not run down while the process is a member.
+	Left time.Duration
+}
+
+// List returns the missing peers, sorted by URL. It may be empty although Any is true: during
+// settleTime, if the seeds are missing, or if only a peer has failed to reach a member.
+func (m *MissingPeers) List() []MissingPeer {
+	if !m.Any() {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	list := m.listLocked(clock.Now())
+	slices.SortFunc(list, func(a, b MissingPeer) int { return strings.Compare(a.URL, b.URL) })
+	return list
+}
+
+func (m *MissingPeers) listLocked(now int64) (list []MissingPeer) {
+	for who, s := range m.suspects {
+		if s.verdict == missing && s.until > now {
+			list = append(list, MissingPeer{who.url, time.Duration(s.until - now)})
+		}
+	}
+	return list
+}
+
+// duration returns how long Any has been true, or 0 if it is false.
+func (m *MissingPeers) duration() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.Any() {
+		return 0
+	}
+	return max(time.Duration(clock.Now()-m.beganAt), 1)
+}
