@@ -115,6 +115,10 @@ func New(name string, src Source, opts *Options) *Cache {
 		local.Limiter = shared.Limiter
 		// A MaxBytes of 0 would select the default, whereas -1 stores nothing.
 		local.Node, local.MaxBytes = nil, cmp.Or(o.MaxBytes/localBytesDivisor, -1)
+		if o.PartitionTTL > 0 {
+			// Without a node, this cache does not learn when a peer is missing.
+			local.MaxTTL, local.StaleFor = o.PartitionTTL, 0
+		}
 		shared.MaxBytes -= o.MaxBytes / localBytesDivisor
 		c.versions = peercache.New(name, c.loader.load, &local)
 	}

@@ -76,6 +76,12 @@ type Options struct {
 	// s3:ListBucket. Call Remove to drop the file at once.
 	StaleFor time.Duration
 
+	// PartitionTTL sets [peercache.Options].PartitionTTL for both versions and chunks, so files are
+	// downloaded again that often while a peer is missing. A short TTL is usually cheaper, because
+	// it keeps the chunks. With a Node and a local source, PartitionTTL always limits TTL, and
+	// turns off StaleFor. Default 0.
+	PartitionTTL time.Duration
+
 	// Replicas sets [peercache.Options].Replicas for both versions and chunks. Default 0.
 	Replicas int
 
@@ -153,7 +159,7 @@ func (o *Options) withDefaults() Options {
 // chunks.
 func (o *Options) cacheOptions() peercache.Options {
 	return peercache.Options{
-		Node: o.Node, MaxBytes: o.MaxBytes, Replicas: o.Replicas,
+		Node: o.Node, MaxBytes: o.MaxBytes, Replicas: o.Replicas, PartitionTTL: o.PartitionTTL,
 		MaxTTL: max(chunkTTL, o.TTL), NotFoundTTL: o.NotFoundTTL, StaleFor: o.StaleFor,
 		MaxLoads: o.MaxLoads, LoadTimeout: maxRetryTime(o.LoadTimeout),
 		Errors: []error{ErrChanged, io.ErrUnexpectedEOF, fs.ErrInvalid},

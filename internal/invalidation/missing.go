@@ -84,7 +84,7 @@ type MissingPeers struct {
 	isAny      atomic.Bool // see Any; written with mu held
 
 	mu       sync.Mutex // guards the fields below
-	suspects map[process]*suspect
+	suspects map[peerID]*suspect
 
 	// boots holds the boot ID in each peer's latest answer to a sync. With a list of peers, the table
 	// of peers learns a boot ID only when that peer connects to this process.
@@ -98,8 +98,8 @@ type MissingPeers struct {
 	beganAt, endsAt int64
 }
 
-// A process identifies a peer. boot is 0 if this process knows only the URL, from a list of peers.
-type process struct {
+// A peerID identifies a process. boot is 0 if this process knows only the URL, from a list of peers.
+type peerID struct {
 	url  string
 	boot uint64
 }
@@ -255,7 +255,7 @@ func (m *MissingPeers) noteSync(peer string, resp *wire.SyncResponse, err error)
 		return
 	}
 	m.mu.Lock()
-	maps.DeleteFunc(m.suspects, func(who process, _ *suspect) bool { return who.url == peer })
+	maps.DeleteFunc(m.suspects, func(who peerID, _ *suspect) bool { return who.url == peer })
 	if m.isWatching.Load() {
 		if m.boots == nil {
 			m.boots = make(map[string]uint64)
@@ -311,7 +311,7 @@ func (m *MissingPeers) absences(theirs []*wire.Absence) (ours []*wire.Absence) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, a := range theirs[:min(len(theirs), maxAbsences)] {
-		s := m.suspects[process{a.GetUrl(), a.GetBoot()}]
+		s := m.suspects[peerID{a.GetUrl(), a.GetBoot()}]
 		if s != nil && s.verdict == saidGoodbye || m.protocol.peers.View().SaidGoodbye(a.GetUrl(), a.GetBoot()) {
 			ours = append(ours, &wire.Absence{Url: a.GetUrl(), Boot: a.GetBoot(), SaidGoodbye: true})
 		}
@@ -340,7 +340,7 @@ func (m *MissingPeers) merge(reported []*wire.Absence) {
 	var believed []MissingPeer
 	m.mu.Lock()
 	for _, a := range reported[:min(len(reported), maxAbsences)] {
-		who, left := process{a.GetUrl(), a.GetBoot()}, min(wire.Duration(a.GetMissingMs()), missingTime)
+		who, left := peerID{a.GetUrl(), a.GetBoot()}, min(wire.Duration(a.GetMissingMs()), missingTime)
 		s := m.suspects[who]
 		switch {
 		case s != nil && a.GetSaidGoodbye():
@@ -373,9 +373,9 @@ func (m *MissingPeers) merge(reported []*wire.Absence) {
 
 // suspectLocked returns the suspect who. If there is none, it adds one that is kept until the given
 // time.
-func (m *MissingPeers) suspectLocked(who process, until int64) *suspect {
+func (m *MissingPeers) suspectLocked(who peerID, until int64) *suspect {
 	if m.suspects == nil {
-		m.suspects = make(map[process]*suspect)
+		m.suspects = make(map[peerID]*suspect)
 	}
 	if m.suspects[who] == nil {
 		m.suspects[who] = &suspect{until: until}
@@ -384,8 +384,8 @@ func (m *MissingPeers) suspectLocked(who process, until int64) *suspect {
 }
 
 // processAtLocked returns the member at url, or else the last process that was a member there.
-func (m *MissingPeers) processAtLocked(view *peers.View, url string) process {
-	return process{url, cmp.Or(view.Boot(url), m.boots[url])}
+func (m *MissingPeers) processAtLocked(view *peers.View, url string) peerID {
+	return peerID{url, cmp.Or(view.Boot(url), m.boots[url])}
 }
 
 // isActivePeer reports whether url belongs to another member that owns keys. A member that is still

@@ -343,9 +343,11 @@ func (v *View) MayBeSplit() bool {
 	return v.isSearching && len(v.others) == 0 || len(v.filter(isRecent)) > 0
 }
 
-// LacksSeeds reports whether this process is alone because it cannot find its seeds. See
-// [Table.SetLacksSeeds].
-func (v *View) LacksSeeds() bool { return v.lacksSeeds && len(v.others) == 0 }
+// LacksSeeds reports whether this process has never had a peer, because it cannot find its seeds.
+// See [Table.SetLacksSeeds].
+func (v *View) LacksSeeds() bool {
+	return v.lacksSeeds && len(v.filter(func(r *Record) bool { return !r.isCandidate() })) == 0
+}
 
 // DeadOrFormerMembers iterates over the URLs that have had a member, but have no living one now. It
 // yields the record of the last member of each.

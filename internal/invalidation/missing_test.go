@@ -1,0 +1,113 @@
+package invalidation
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/peercache/peercache/internal/wire"
+)
+
+// Package clustertest/split tests the rest of missing.go, through the public API.
+
+func TestProcessWithoutPartitionTTLReportsNobody(t *testing.T) {
+	for _, watches := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{t: t}
+			a, b, lost := c.start(), c.start(), c.start()
+			var reports atomic.Int64
+			c.edit = func(_, _ string, resp *wire.Response) { reports.Add(int64(len(resp.GetSync().GetAbsences()))) }
+			if watches {
+				a.MissingPeers().Watch()
+			}
+			lost.silent.Store(true)
+			a.setMembers(b, lost)
+			b.setMembers(a, lost)
+			for range 10 {
+				_, _, _ = a.CatchUp(lost.url), b.CatchUp(lost.url), b.CatchUp(a.url)
+				time.Sleep(time.Second)
+			}
+			if n := reports.Load(); n > 0 != watches {
+				t.Errorf("%d reports in a cluster with a PartitionTTL: %v", n, watches)
+			}
+			if a.MissingPeers().Any() != watches || b.MissingPeers().Any() {
+				t.Errorf("Any = %v and %v, want %v and false", a.MissingPeers().Any(), b.MissingPeers().Any(), watches)
+			}
+		})
+	}
+}
+
+func TestReportsOfFaultyPeerTakeBoundedMemoryAndTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := (&cluster{t: t}).start()
+		m := p.MissingPeers()
+		m.Watch()
+		p.setMembers()
+		for i := range 100 {
+			absences := []*wire.Absence{{Url: strings.Repeat("x", 2*wire.MaxText), Boot: 1, MissingMs: 1000}}
+			for j := range 100 {
+				absences = append(absences, &wire.Absence{Url: fmt.Sprint("http://", i, ".", j), Boot: 1, MissingMs: math.MaxUint64})
+			}
+			resp := p.Serve(&wire.Request{Op: &wire.Request_Sync{Sync: &wire.Sync{Absences: absences}}}, "http://peer")
+			if n := len(resp.GetSync().GetAbsences()); n > maxAbsences {
+				t.Fatalf("a response names %d processes, want at most %d", n, maxAbsences)
+			}
+		}
+		list := m.List()
+		if len(list) != maxSuspects {
+			t.Errorf("%d peers are missing, want %d", len(list), maxSuspects)
+		}
+		for _, peer := range list {
+			if len(peer.URL) > wire.MaxText || peer.Left > missingTime {
+				t.Fatalf("a peer with a URL of %d bytes is missing for %v", len(peer.URL), peer.Left)
+			}
+		}
+		time.Sleep(missingTime + settleTime + 2*SyncInterval)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.Any() || len(m.suspects) > 0 {
+			t.Errorf("after an hour, Any = %v with %d suspects, want none", m.Any(), len(m.suspects))
+		}
+	})
+}
+
+func FuzzAbsences(f *testing.F) {
+	for _, a := range []*wire.Absence{
+		{Url: "http://2", Boot: 2, MissingMs: 5000}, {Url: "http://1", Boot: 1, MissingMs: 1},
+		{Url: "http://3", MissingMs: math.MaxUint64}, {Url: "http://3", Boot: 3, SaidGoodbye: true}, {},
+	} {
+		seed, err := proto.Marshal(&wire.Sync{Absences: []*wire.Absence{a, a}})
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		req := new(wire.Sync)
+		if wire.Unmarshal(data, req) != nil {
+			return
+		}
+		synctest.Test(t, func(t *testing.T) {
+			c := &cluster{t: t}
+			a, b := c.start(), c.start()
+			m := a.MissingPeers()
+			m.Watch()
+			a.setMembers(b)
+			b.setMembers(a)
+			m.merge(req.GetAbsences())
+			time.Sleep(2 * SyncInterval)
+			travel(t, &wire.Sync{Absences: m.absences(req.GetAbsences())}, new(wire.Sync))
+			for _, peer := range m.List() {
+				if peer.URL == a.url || peer.URL == b.url || peer.Left > missingTime {
+					t.Errorf("%s is missing for %v", peer.URL, peer.Left)
+				}
+			}
+		})
+	})
+}
