@@ -99,6 +99,10 @@ func New(name string, src Source, opts *Options) *Cache {
 	o := opts.withDefaults()
 	fsys, isFS := src.(*fsSource)
 	o.Local = o.Local || isFS
+	if o.Node != nil && o.Local && o.PartitionTTL > 0 {
+		// The versions will be in a cache without a node, which cannot tell when a peer is missing.
+		o.TTL, o.NotFoundTTL, o.StaleFor = min(o.TTL, o.PartitionTTL), min(o.NotFoundTTL, o.PartitionTTL), 0
+	}
 	c := &Cache{
 		opts: o, fsys: fsys, loader: newLoader(src, &o),
 		ready: make(chan struct{}), changes: new(changeTracker),
@@ -115,10 +119,6 @@ func New(name string, src Source, opts *Options) *Cache {
 		local.Limiter = shared.Limiter
 		// A MaxBytes of 0 would select the default, whereas -1 stores nothing.
 		local.Node, local.MaxBytes = nil, cmp.Or(o.MaxBytes/localBytesDivisor, -1)
-		if o.PartitionTTL > 0 {
-			// Without a node, this cache does not learn when a peer is missing.
-			local.MaxTTL, local.StaleFor = o.PartitionTTL, 0
-		}
 		shared.MaxBytes -= o.MaxBytes / localBytesDivisor
 		c.versions = peercache.New(name, c.loader.load, &local)
 	}

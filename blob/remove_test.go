@@ -142,3 +142,22 @@ func TestFirstReleaseSharesRemovalsAndNoChunks(t *testing.T) {
 		}
 	})
 }
+
+func TestPartitionTTLLimitsRemovedFileInPartition(t *testing.T) {
+	for _, local := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			const partitionTTL = 10 * time.Second
+			o := newOrigin()
+			cluster, cache := newCluster(t, blob.Options{TTL: time.Hour, StaleFor: time.Hour, PartitionTTL: partitionTTL, Local: local}, o)
+			old := o.put("a", 100)
+			cluster.Partition([]int{0})
+			time.Sleep(20 * time.Second)
+			wantFile(t, cache(1), "a", old)
+
+			changed := o.put("a", 200)
+			_ = cache(0).Remove(t.Context(), "a") // fails, because the process is alone
+			time.Sleep(partitionTTL)
+			wantFile(t, cache(1), "a", changed)
+		})
+	}
+}

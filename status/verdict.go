@@ -86,6 +86,7 @@ func (r rates) usualLoadTime() time.Duration {
 // follow from them.
 func (c *cluster) judge() {
 	c.judgeNodes()
+	c.judgeMissingPeers()
 	c.judgeInvalidations()
 	c.judgeCaches()
 	// Quote the logs only if nothing else was found, because they often repeat the same problem.
@@ -228,6 +229,29 @@ func (c *cluster) judgeNodes() {
 			c.addProblem("%s finds URLs that several processes have: the log names them.", host(n.URL))
 			return // one report is enough, because most other processes see the same conflict
 		}
+	}
+}
+
+// judgeMissingPeers reports the processes that apply PartitionTTL, and the peers that they miss.
+func (c *cluster) judgeMissingPeers() {
+	var applying, missing []string
+	var left time.Duration
+	for _, n := range c.Nodes {
+		if n.Stats.PeerMissing > 0 {
+			applying = append(applying, n.URL)
+		}
+		for _, peer := range n.MissingPeers {
+			missing, left = append(missing, peer.URL), max(left, peer.Left)
+		}
+	}
+	slices.Sort(missing)
+	switch missing = slices.Compact(missing); {
+	case len(missing) > 0:
+		c.addProblem("%s. Caches with a PartitionTTL keep values only that long, and so load more. If nothing changes, that lasts another %s.",
+			subject(missing, "is missing, and may be behind a partition", "are missing, and may be behind a partition"), age(left))
+	case len(applying) > 0:
+		c.addProblem("%s. Either a peer was missing until just now, or no seed has ever answered.",
+			subject(applying, "keeps values only for their PartitionTTL", "keep values only for their PartitionTTL"))
 	}
 }
 

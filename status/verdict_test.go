@@ -59,9 +59,16 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 		"2 processes are no longer members, but still serve: x, y. Removes": func(c *cluster) {
 			c.Nodes[1].StillAwaited, c.Nodes[2].StillAwaited = []string{"http://y"}, []string{"http://x", "http://y"}
 		},
-		"c has been cut off from all its peers for 9.0 s": func(c *cluster) { c.Nodes[2].Stats.CutOff = 9 * time.Second },
-		"c has missed invalidations for 6.0 s":            func(c *cluster) { c.Nodes[2].Stats.Lag = 6 * time.Second },
-		"Cache users turned away 4.0 a second":            func(c *cluster) { c.Nodes[0].Caches[0].Stats.Overloads += 40 },
+		"gone is missing, and may be behind a partition. Caches with a PartitionTTL keep values only that long, " +
+			"and so load more. If nothing changes, that lasts another 40 min.": func(c *cluster) {
+			c.Nodes[0].Stats.PeerMissing, c.Nodes[2].Stats.PeerMissing = 20*time.Minute, time.Minute
+			c.Nodes[0].MissingPeers = []report.MissingPeer{{URL: "http://gone", Left: 40 * time.Minute}}
+			c.Nodes[2].MissingPeers = []report.MissingPeer{{URL: "http://gone", Left: 39 * time.Minute}}
+		},
+		"b keeps values only for their PartitionTTL. Either": func(c *cluster) { c.Nodes[1].Stats.PeerMissing = time.Second },
+		"c has been cut off from all its peers for 9.0 s":    func(c *cluster) { c.Nodes[2].Stats.CutOff = 9 * time.Second },
+		"c has missed invalidations for 6.0 s":               func(c *cluster) { c.Nodes[2].Stats.Lag = 6 * time.Second },
+		"Cache users turned away 4.0 a second":               func(c *cluster) { c.Nodes[0].Caches[0].Stats.Overloads += 40 },
 		"Cache users: the origin is slow. A typical load takes up to 2.5 s now, and up to 5.0 ms before.": func(c *cluster) {
 			loads := &c.Nodes[0].Caches[0].Stats.LoadDurations
 			loads.Counts[13] += 50 // up to 2.5 s

@@ -100,7 +100,7 @@ func (cs *Caches) add(c *Cache) bool {
 		cs.hasAnyCallback.Store(true)
 	}
 	if c.cfg.PartitionTTL > 0 {
-		cs.cluster.Protocol().MissingPeers().Watch()
+		cs.cluster.Protocol().MissingPeers().Watch(c.cfg.PartitionTTL)
 	}
 	return true
 }

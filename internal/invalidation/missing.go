@@ -63,7 +63,7 @@ const (
 
 	// settleTime is how long the caches stay on PartitionTTL after the last missing peer is back.
 	// Without it, a peer that stalls every few seconds would empty the caches each time
-	// (TestFlappingPeerEmptiesCachesOnce).
+	// (TestFlappingPeerEmptiesCachesOnce). It grows if the stalls are further apart: see prolongLocked.
 	settleTime = 20 * time.Second
 
 	// witnesses is how many random peers a process tells about a new suspect in each SyncInterval.
@@ -80,8 +80,7 @@ const (
 type MissingPeers struct {
 	protocol *Protocol
 
-	isWatching atomic.Bool // Watch was called
-	isAny      atomic.Bool // see Any; written with mu held
+	isAny atomic.Bool // see Any; written with mu held
 
 	mu       sync.Mutex // guards the fields below
 	suspects map[peerID]*suspect
@@ -96,6 +95,9 @@ type MissingPeers struct {
 	// beganAt is when Any became true, and endsAt is when it becomes false unless a peer is missing
 	// again before.
 	beganAt, endsAt int64
+
+	longestTTL time.Duration // the longest PartitionTTL that was passed to Watch, or 0
+	isFlapping bool          // Any became true soon after it had last become false
 }
 
 // A peerID identifies a process. boot is 0 if this process knows only the URL, from a list of peers.
@@ -123,8 +125,15 @@ const (
 // MissingPeers returns the process's record of missing peers.
 func (p *Protocol) MissingPeers() *MissingPeers { return &p.missing }
 
-// Watch makes this process look for missing peers from now on.
-func (m *MissingPeers) Watch() { m.isWatching.Store(true) }
+// Watch makes this process look for missing peers from now on, for a cache with the given
+// PartitionTTL.
+func (m *MissingPeers) Watch(ttl time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.longestTTL = max(m.longestTTL, min(ttl, missingTime))
+}
+
+func (m *MissingPeers) isWatchingLocked() bool { return m.longestTTL > 0 }
 
 // Any reports whether a peer is missing, or was within the last settleTime. It becomes true before
 // [Environment.PeerMissing] is called, and is always false before Watch.
@@ -138,7 +147,7 @@ func (m *MissingPeers) check() {
 	var toSync []string
 
 	m.mu.Lock()
-	if m.isWatching.Load() && !p.isNonMember() {
+	if m.isWatchingLocked() && !p.isNonMember() {
 		maps.DeleteFunc(m.boots, func(url string, _ uint64) bool { return !view.Knows(url) })
 		m.suspectFormerMembersLocked(view)
 		toSync = m.nextMemberLocked(view)
@@ -241,9 +250,15 @@ func (m *MissingPeers) lacksSeedsLocked(view *peers.View, now int64) bool {
 // prolongLocked records that a peer is missing now, and reports whether that has made Any true. If
 // so, the caller must call [Environment.PeerMissing] after it has released m.mu.
 func (m *MissingPeers) prolongLocked(now int64) (begins bool) {
-	m.endsAt = clock.After(now, settleTime)
-	if begins = m.isWatching.Load() && !m.isAny.Swap(true); begins {
+	// Emptying a cache more often than once in two PartitionTTLs would cause more loads than the
+	// short TTL itself. If that happens, wait longer from then on.
+	if begins = m.isWatchingLocked() && !m.isAny.Swap(true); begins {
+		m.isFlapping = m.beganAt != clock.Past && now < clock.After(m.endsAt, 2*m.longestTTL)
 		m.beganAt = now
+	}
+	m.endsAt = clock.After(now, settleTime)
+	if m.isFlapping {
+		m.endsAt = max(m.endsAt, clock.After(now, 2*m.longestTTL))
 	}
 	return begins
 }
@@ -256,7 +271,7 @@ func (m *MissingPeers) noteSync(peer string, resp *wire.SyncResponse, err error)
 	}
 	m.mu.Lock()
 	maps.DeleteFunc(m.suspects, func(who peerID, _ *suspect) bool { return who.url == peer })
-	if m.isWatching.Load() {
+	if m.isWatchingLocked() {
 		if m.boots == nil {
 			m.boots = make(map[string]uint64)
 		}
@@ -276,7 +291,7 @@ func (m *MissingPeers) noteFailure(peer string, err error) {
 	view, now := p.peers.View(), clock.Now()
 	m.mu.Lock()
 	who := m.processAtLocked(view, peer)
-	if m.isWatching.Load() && isActivePeer(view, peer) && !view.SaidGoodbye(who.url, who.boot) {
+	if m.isWatchingLocked() && isActivePeer(view, peer) && !view.SaidGoodbye(who.url, who.boot) {
 		m.suspectLocked(who, clock.After(now, missingTime))
 	}
 	s := m.suspects[who]

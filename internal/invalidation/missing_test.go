@@ -24,7 +24,7 @@ func TestProcessWithoutPartitionTTLReportsNobody(t *testing.T) {
 			var reports atomic.Int64
 			c.edit = func(_, _ string, resp *wire.Response) { reports.Add(int64(len(resp.GetSync().GetAbsences()))) }
 			if watches {
-				a.MissingPeers().Watch()
+				a.MissingPeers().Watch(time.Second)
 			}
 			lost.silent.Store(true)
 			a.setMembers(b, lost)
@@ -47,7 +47,7 @@ func TestReportsOfFaultyPeerTakeBoundedMemoryAndTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := (&cluster{t: t}).start()
 		m := p.MissingPeers()
-		m.Watch()
+		m.Watch(time.Second)
 		p.setMembers()
 		for i := range 100 {
 			absences := []*wire.Absence{{Url: strings.Repeat("x", 2*wire.MaxText), Boot: 1, MissingMs: 1000}}
@@ -97,7 +97,7 @@ func FuzzAbsences(f *testing.F) {
 			c := &cluster{t: t}
 			a, b := c.start(), c.start()
 			m := a.MissingPeers()
-			m.Watch()
+			m.Watch(time.Second)
 			a.setMembers(b)
 			b.setMembers(a)
 			m.merge(req.GetAbsences())

@@ -109,6 +109,10 @@ func (n *Node) selfReport() statusreport.Process {
 	for _, b := range n.invalidations.Backlogs() {
 		process.Unacknowledged = append(process.Unacknowledged, report.Backlog(b))
 	}
+	missing := n.invalidations.MissingPeers().List()
+	for _, peer := range missing[:min(len(missing), report.MaxMissingPeers)] {
+		process.MissingPeers = append(process.MissingPeers, report.MissingPeer(peer))
+	}
 	process.StillAwaited = stillAwaited(n.peers.View(), process.Unacknowledged)
 	process.PartialAgo = n.invalidations.Stats().PartialAgo
 	return process

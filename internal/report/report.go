@@ -116,6 +116,10 @@ type Node struct {
 	// for them. Releases up to v0.7.0 do not report it.
 	StillAwaited []string
 
+	// MissingPeers lists the first MaxMissingPeers peers for whose sake the process applies
+	// PartitionTTL. Releases up to v0.14.0 do not report it.
+	MissingPeers []MissingPeer `json:",omitempty"`
+
 	// Events holds the latest lines of the process's log, the oldest first.
 	Events []Event
 
@@ -131,6 +135,15 @@ type Event struct {
 	Ago     time.Duration // the time since the line was logged
 	Text    string
 	Warning bool `json:",omitempty"` // its level is Warn or Error
+}
+
+// MaxMissingPeers limits Node.MissingPeers. The value is arbitrary.
+const MaxMissingPeers = 16
+
+// A MissingPeer is a process that may be behind a partition.
+type MissingPeer struct {
+	URL  string
+	Left time.Duration // how much longer it counts as missing, unless it comes back
 }
 
 // A Backlog counts the invalidations that a peer has not acknowledged.

@@ -70,6 +70,16 @@ groups:
             It misses their Removes, and so loads each value again after 10 seconds. The network has cut it off, or the
             machines of all other processes are gone, or the processes get too little CPU time: see peercache_gossip_health.
 
+      # Only a warning, because every crash raises it. A peer that stalls for some seconds does not.
+      - alert: PeercachePeerMissing
+        expr: max by (job, namespace) (peercache_peer_missing_seconds unless peercache:ended_series) > 60
+        labels: {severity: warning}
+        annotations:
+          summary: A process of {{ $labels.job }} is missing, so caches with a PartitionTTL cause more loads
+          description: >-
+            The network is partitioned, a process has crashed within the last hour, or a process has never reached its seeds.
+            The status page and the log name the missing process. Check that the origin bears the load.
+
       # A mismatch is confirmed before it counts, so one is enough. Only samples are checked, so the next may take long.
       # Leave out caches that rely on their TTL alone, with {cache!="name"}.
       - alert: PeercacheDiffersFromOrigin

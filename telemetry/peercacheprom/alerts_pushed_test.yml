@@ -44,6 +44,19 @@ tests:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 3m, exp_samples: [{labels: '{}', value: 1}]}
       - {expr: ALERTS, eval_time: 4m30s}
 
+  - name: a process that missed a peer is stopped
+    interval: 1m
+    input_series:
+      - {series: 'peercache_peer_missing_seconds{job="api", instance="a"}', values: '0+60x3'}
+      - {series: 'peercache_peer_missing_seconds{job="api", instance="b"}', values: '0 30 0x8'}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 1m30s}
+      - expr: ALERTS
+        eval_time: 3m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="PeercachePeerMissing", alertstate="firing", job="api", severity="warning"}', value: 1}
+      - {expr: ALERTS, eval_time: 4m30s}
+
   - name: an outage that begins as the only other process ends
     interval: 1m
     input_series:

@@ -281,6 +281,11 @@ var nodeGauges = []metric[nodeStats]{
 			"How long this process has known that it is cut off from all its peers; 0 if it is not."),
 		"", func(s nodeStats) float64 { return s.CutOff.Seconds() },
 	},
+	{
+		newDesc("peer_missing_seconds",
+			"How long this process has been applying PartitionTTL because a peer is missing; 0 if it is not."),
+		"", func(s nodeStats) float64 { return s.PeerMissing.Seconds() },
+	},
 }
 
 // The metric peercache_info describes the process in its labels, one of which is version.
