@@ -3,7 +3,6 @@ package peercache_test
 import (
 	"context"
 	"fmt"
-	"log"
 	"time"
 
 	"github.com/peercache/peercache"
@@ -12,11 +11,7 @@ import (
 // A permission is cached for an hour, but only for 10 seconds while a process of the cluster is
 // missing. So a revoked permission ends within seconds, even in a network partition.
 func ExampleOptions_partitionTTL() {
-	node, err := peercache.NewNode("http://127.0.0.1:7947", nil)
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer node.Leave(context.Background())
+	var node *peercache.Node // in a cluster, the node of this process
 	loadPermission := func(_ context.Context, user string) (bool, error) { return user == "alice", nil }
 
 	permissions := peercache.New("permissions", peercache.TTL(time.Hour, loadPermission),

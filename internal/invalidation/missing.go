@@ -57,8 +57,8 @@ const (
 	suspicionTime = 2 * time.Second
 
 	// longSuspicionTime replaces suspicionTime where failures are normal for a while: if this process
-	// has never met the peer, which may still be starting, or if this process is leaving, and so no
-	// longer gets every goodbye.
+	// has never met the peer, which may still be starting, or if this process has a list and is
+	// leaving. The peers' lists then lack it, so they may leave without telling it.
 	longSuspicionTime = peers.ListingTime
 
 	// settleTime is how long the caches stay on PartitionTTL after the last missing peer is back.
@@ -85,8 +85,8 @@ type MissingPeers struct {
 	mu       sync.Mutex // guards the fields below
 	suspects map[peerID]*suspect
 
-	// boots holds the boot ID in each peer's latest answer to a sync. With a list of peers, the table
-	// of peers learns a boot ID only when that peer connects to this process.
+	// boots holds the boot ID in each peer's latest answer to a sync, or else in a report about it.
+	// With a list, the table of peers learns a boot ID only when that peer connects to this process.
 	boots map[string]uint64
 
 	// seedsFailingSince is when this process was first seen to lack its seeds, or clock.Past.
@@ -147,8 +147,8 @@ func (m *MissingPeers) check() {
 	var toSync []string
 
 	m.mu.Lock()
+	maps.DeleteFunc(m.boots, func(url string, _ uint64) bool { return !view.Knows(url) })
 	if m.isWatchingLocked() && !p.isNonMember() {
-		maps.DeleteFunc(m.boots, func(url string, _ uint64) bool { return !view.Knows(url) })
 		m.suspectFormerMembersLocked(view)
 		toSync = m.nextMemberLocked(view)
 	}
@@ -272,10 +272,7 @@ func (m *MissingPeers) noteSync(peer string, resp *wire.SyncResponse, err error)
 	m.mu.Lock()
 	maps.DeleteFunc(m.suspects, func(who peerID, _ *suspect) bool { return who.url == peer })
 	if m.isWatchingLocked() {
-		if m.boots == nil {
-			m.boots = make(map[string]uint64)
-		}
-		m.boots[peer] = resp.GetBoot()
+		m.noteBootLocked(peer, resp.GetBoot())
 	}
 	m.mu.Unlock()
 	m.merge(resp.GetAbsences())
@@ -305,7 +302,7 @@ func (m *MissingPeers) noteFailure(peer string, err error) {
 	case s.verdict == undecided:
 		s.failingSince = cmp.Or(s.failingSince, now)
 		timeout := suspicionTime
-		if who.boot == 0 || !p.env.IsActive() {
+		if who.boot == 0 || view.NeedsPolling() && !p.env.IsActive() {
 			timeout = longSuspicionTime
 		}
 		if clock.After(s.failingSince, timeout) <= now {
@@ -365,6 +362,9 @@ func (m *MissingPeers) merge(reported []*wire.Absence) {
 			who.url == m.protocol.url, len(who.url) > wire.MaxText:
 			continue
 		case isActivePeer(view, who.url):
+			// A new process with a list may know only the URL. It must not take the member for one
+			// that nobody has ever met, which it would forget as soon as the list drops it.
+			m.noteBootLocked(who.url, cmp.Or(m.boots[who.url], who.boot))
 			m.suspectLocked(m.processAtLocked(view, who.url), clock.After(now, missingTime))
 		case left > 0 && who.boot != 0 && (s != nil || len(m.suspects) < maxSuspects):
 			// Keep the known end unless the report is about a later loss. A report gains its time in
@@ -396,6 +396,13 @@ func (m *MissingPeers) suspectLocked(who peerID, until int64) *suspect {
 		m.suspects[who] = &suspect{until: until}
 	}
 	return m.suspects[who]
+}
+
+func (m *MissingPeers) noteBootLocked(url string, boot uint64) {
+	if m.boots == nil {
+		m.boots = make(map[string]uint64)
+	}
+	m.boots[url] = boot
 }
 
 // processAtLocked returns the member at url, or else the last process that was a member there.

@@ -38,6 +38,7 @@ type fakeLog struct {
 func (l *fakeLog) Fence() *invalidation.Fence                  { return l.fence }
 func (l *fakeLog) MayBeCutOff() bool                           { return false }
 func (l *fakeLog) SyncHealth() *invalidation.SyncHealth        { return l.calm }
+func (l *fakeLog) MissingPeers() *invalidation.MissingPeers    { return nil }
 func (l *fakeLog) Applied(id invalidation.ID) bool             { return l.AppliedAll(versionVector{id}) }
 func (l *fakeLog) HasWatermarkReached(id invalidation.ID) bool { return l.Applied(id) }
 func (l *fakeLog) NoteEvicted(version versionVector)           { l.NotePruned(version) }

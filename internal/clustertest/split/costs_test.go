@@ -2,6 +2,9 @@ package split_test
 
 import (
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +13,7 @@ import (
 	"github.com/peercache/peercache/cachetest"
 	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/testtier"
+	"github.com/peercache/peercache/status"
 )
 
 // This file tests that PartitionTTL applies no longer and no more widely than it has to.
@@ -157,7 +161,7 @@ func TestLostMachineIsMissingForAnHour(t *testing.T) {
 	})
 }
 
-func TestMissingPeerIsLoggedAtBothEnds(t *testing.T) {
+func TestLogAndStatusPageNameMissingPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &clustertest.Warnings{Infos: true}
 		s := newService(t, cachetest.NewClusterWith(t, 2, func(i int, opts *peercache.NodeOptions) {
@@ -167,6 +171,14 @@ func TestMissingPeerIsLoggedAtBothEnds(t *testing.T) {
 		}), clustertest.ByLoader)
 		s.Partition([]int{0})
 		time.Sleep(time.Minute)
+		page := httptest.NewRecorder()
+		status.Handler(s.Node(0), nil).ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/", nil))
+		for _, want := range []string{strings.TrimPrefix(s.Node(1).Self().URL, "http://") + " is missing", "another 59 min"} {
+			if !strings.Contains(page.Body.String(), want) {
+				t.Errorf("the status page lacks %q:\n%s", want, page.Body)
+			}
+		}
+
 		s.Heal()
 		time.Sleep(time.Minute)
 		if log.Count("WARN", "a peer is missing", "peer="+s.Node(1).Self().URL, "left=") != 1 ||

@@ -29,9 +29,10 @@ func TestPartitionTTLIsCheaperThanShortTTLUntilPeerIsMissing(t *testing.T) {
 		c := cachetest.NewCluster(t, 6)
 		var loads [2]atomic.Int64
 		counting := func(loads *atomic.Int64, ttl time.Duration) peercache.Loader[string] {
-			return func(_ context.Context, key string) (string, time.Duration, error) {
+			return func(ctx context.Context, key string) (string, time.Duration, error) {
 				loads.Add(1)
-				return key, ttl, nil
+				value, _, err := clustertest.ValueOf(ctx, key)
+				return value, ttl, err
 			}
 		}
 		kinds := [2][]*peercache.Cache[string]{
