@@ -116,7 +116,8 @@ func anchors(page string) []string {
 	return all
 }
 
-// Unlike exported names, pages and headings may move, provided that the links to them are updated.
+// Unlike exported names, pages and headings may move, provided that the links to them are updated. See also
+// TestLinksOfLastTwoReleasesLeadSomewhere.
 func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	testtier.Slow(t)
 	links := regexp.MustCompile(`\]\(([^)\s]+)\)`)
