@@ -269,7 +269,7 @@ func (c *joinCheck) ask(peer string) joinCheckAnswer {
 		g.logger.Debug("peercache: a peer did not say whether it reaches this node", "peer", peer, "err", err)
 		return unanswered
 	}
-	c.reach.warn("peercache: staying out of the ring: peers do not reach this node at its URL", "url", g.members.self().URL,
+	c.reach.warn("peercache: peers cannot reach this node at its URL, so it is staying out of the ring and owns no keys", "url", g.members.self().URL,
 		"peer", peer, "err", refusal.Text)
 	return unreachable
 }
@@ -338,7 +338,7 @@ func (g *Gossip) AnswerProbe(ctx context.Context, hello *wire.Hello) (wire.Statu
 	}
 	defer g.numConnectBacks.Add(-1)
 	if g.numConnectBacks.Add(1) > maxConnectBacks {
-		return wire.Status_BUSY, "too many processes join at once"
+		return wire.Status_BUSY, "too many processes are joining at once"
 	}
 	boot, err := findAnsweringProcess(ctx, g.host, hello.GetUrl(), hello.GetBoot())
 	switch {

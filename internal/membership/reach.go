@@ -44,7 +44,7 @@ const (
 )
 
 // ErrUnknown is returned by a reachability check that cannot tell whether anything is wrong.
-var ErrUnknown = errors.New("peercache: it is not known whether peers reach this node")
+var ErrUnknown = errors.New("peercache: cannot tell whether peers can reach this node")
 
 // A ReachabilityMonitor regularly checks whether this process and its peers can reach each other. It
 // logs a warning if they cannot, and another message when they can again.
@@ -130,7 +130,7 @@ func (g *Gossip) checkReachability(ctx context.Context) (message string, err err
 		}
 	}
 	if refusal != nil {
-		return "peercache: peers do not reach this node at its URL: its keys are loaded by others", refusal
+		return "peercache: peers cannot reach this node at its URL, so they have to load its keys themselves", refusal
 	}
 
 	// No peer could tell. Find out which process answers at this process's URL.
@@ -138,13 +138,13 @@ func (g *Gossip) checkReachability(ctx context.Context) (message string, err err
 	defer cancel()
 	switch boot, err := findAnsweringProcess(probeCtx, g.host, self.URL, self.Boot); {
 	case err != nil && len(peers) == 0:
-		return "peercache: this node does not reach itself at its URL, and has no peers yet that could try", err
+		return "peercache: this node cannot reach itself at its URL, and has no peers yet that could try", err
 	case err != nil:
-		return "peercache: this node does not reach itself at its URL, and no peer says that it does", err
+		return "peercache: this node cannot reach itself at its URL, and no peer has confirmed that the URL works", err
 	case boot != self.Boot:
 		return "peercache: this node does not answer at its URL", errOtherProcess
 	case !answered && probeErr != nil:
-		return "peercache: this node reaches none of its peers at their URLs: it loads all keys itself", probeErr
+		return "peercache: this node cannot reach any of its peers at their URLs, so it is loading all keys itself", probeErr
 	}
 	return "", nil
 }
@@ -164,6 +164,6 @@ func (r *ReachabilityMonitor) warn(message string, args ...any) {
 func (r *ReachabilityMonitor) noteReachable() {
 	if r.hasWarned {
 		r.hasWarned = false
-		r.Logger.Info("peercache: this node is reached at its URL now", "url", r.URL)
+		r.Logger.Info("peercache: this node is now reachable at its URL", "url", r.URL)
 	}
 }

@@ -23,9 +23,9 @@ func TestWordOfPeerCountsMoreThanOwnLook(t *testing.T) {
 	}{
 		"both reach it":           {nil, nil, 0, ""},
 		"only peers reach it":     {nil, errNoAnswer, 0, ""},
-		"only itself reaches it":  {unreachable, nil, 0, "peers do not reach this node"},
-		"no process answers":      {errNoAnswer, errNoAnswer, 0, "does not reach itself"},
-		"peers are silent":        {errNoAnswer, nil, 0, "reaches none of its peers"},
+		"only itself reaches it":  {unreachable, nil, 0, "peers cannot reach this node"},
+		"no process answers":      {errNoAnswer, errNoAnswer, 0, "cannot reach itself"},
+		"peers are silent":        {errNoAnswer, nil, 0, "cannot reach any of its peers"},
 		"peers are busy":          {wire.StatusError(wire.Status_BUSY, ""), nil, 0, ""},
 		"another process answers": {errNoAnswer, nil, 7, "does not answer at its URL"},
 	} {

@@ -61,8 +61,8 @@ const (
 	thirdIsBroken   = "Cache users: " + keepFailingIn + "127.0.0.3:8080, and succeed in the other processes"
 	cannotLoad      = "PeercacheProcessCannotLoad"
 
-	notReached  = "peers do not reach this node at its URL"
-	reachesNone = "this node reaches none of its peers"
+	notReached  = "peers cannot reach this node at its URL"
+	reachesNone = "this node cannot reach any of its peers"
 	removesFail = "PeercacheInvalidationsFailing"
 )
 

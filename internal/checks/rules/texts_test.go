@@ -11,7 +11,7 @@ import (
 )
 
 // Most messages can be reworded freely, but our own code recognizes these by their text. The first
-// four pass between processes that may run different releases. Changing the writer and the reader
+// five pass between processes that may run different releases. Changing the writer and the reader
 // together would satisfy the tests of their behavior, and still break a rolling deploy.
 func TestMatchedTextsKeepTheirWording(t *testing.T) {
 	literals := stringLiteralsByPackage(t)
@@ -24,6 +24,7 @@ func TestMatchedTextsKeepTheirWording(t *testing.T) {
 		{", as Keyed.Key returns it", false, ".", "internal/typed/errorcodec"},
 		{"loads keep failing in this process", true, "internal/typed/cachelog", "status"},
 		{"there is no cache", true, "status", "cmd/peercache"},
+		{"loads of a key hang", true, "internal/typed/cachelog", "status"},
 		{"a value", true, "internal/typed/cachelog", "cachetest"},
 		{"an error reaches", true, "internal/typed/cachelog", "cachetest"},
 	} {

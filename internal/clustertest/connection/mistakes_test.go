@@ -146,7 +146,7 @@ func TestMistakeIsRepeatedUntilItIsCured(t *testing.T) {
 		}
 		mux.Handle(node.Handler())
 		time.Sleep(10 * time.Second)
-		if n := log.Count("INFO", "is reached at its URL now"); n != 1 {
+		if n := log.Count("INFO", "is now reachable at its URL"); n != 1 {
 			t.Errorf("%d lines that the mistake is cured, want 1: %q", n, log.Lines())
 		}
 		time.Sleep(10 * time.Minute)

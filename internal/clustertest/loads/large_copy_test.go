@@ -55,7 +55,7 @@ func TestLargeCopyIsKeptOrLogged(t *testing.T) {
 				if isKept := len(decoded) <= 3; isKept != tt.isKept { // copies end early while a cluster is new
 					t.Errorf("the table is decoded %d times", len(decoded))
 				}
-				if got := log.Count("finds no room", "raise MaxBytes"); got != tt.warnings {
+				if got := log.Count("does not fit in the cache", "raise MaxBytes"); got != tt.warnings {
 					t.Errorf("%d warnings, want %d: %q", got, tt.warnings, log.Lines())
 				}
 				if n := sessions.Stats().Evictions; n > 0 {

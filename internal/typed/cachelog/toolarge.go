@@ -52,7 +52,7 @@ func (l *Log) OverMaxValue(size int) {
 func (l *Log) NoRoom(keyHash uint64, size, limit int64) {
 	if l.noRoomCounts.add(keyHash) >= noRoomThreshold && l.noRoomLimiter.Allow() {
 		go func() {
-			l.cfg.Logger().Warn("peercache: a large value finds no room, so Gets keep fetching or decoding it: "+
+			l.cfg.Logger().Warn("peercache: a large value does not fit in the cache, so Gets keep fetching or decoding it: "+
 				"raise MaxBytes to twenty times the sum of its serialized and decoded sizes, or split the value",
 				"cache", l.cfg.Cache, "size", size, "limit", limit)
 		}()
