@@ -50,42 +50,25 @@ const (
 // FS returns a source of the regular files of fsys. A name that [fs.ValidPath] rejects, or that
 // contains a backslash, is treated as a missing file.
 //
-// For a directory whose files you trust, pass [os.DirFS]. It follows symbolic links that lead out
-// of the directory, whereas the FS of an [os.Root] refuses them. But a Root stays with the
-// directory that it opened: after a deploy has switched a link such as "current", or has renamed
-// the directory, it serves the old files forever. To avoid that, open a Root for each call, as
-// [the example] does.
+// [os.DirFS] follows symbolic links that lead out of the directory, so use it only for files that
+// you trust. The FS of an [os.Root] refuses such links, but serves the old files forever after a
+// deploy has replaced the directory or switched a link to it. To avoid both, open a Root for each
+// call, as [the example] does.
 //
 // The source is local (see [Options].Local). Processes share the chunks of the versions that they
 // have in common.
 //
-// # Versions
+// The version of a file is normally its size and modification time. If a file is replaced by one
+// with the same size and time, readers may get old chunks, or a mix, until you remove it from the
+// cache. See [how to replace a file safely].
 //
-// Before you replace a file, read [when versions can be mixed]. The version of a file is its size
-// and modification time. But new content often has the same time if that time is recent (under two
-// seconds ago), or is a placeholder that reproducible builds give to all files (before 1986, or the
-// first second of a year). So the version is a hash of the content if the file:
-//
-//   - has a placeholder, or no time;
-//   - has up to 16 MiB, and a time that is recent or has whole seconds, as in any container image.
-//
-// Any other file with a recent time has a guessed version for two seconds: see [Info].Guessed.
-//
-// If the version of a file is a hash, each process reads the file once. It reads a file of up to
-// 16 MiB again in each TTL if its time is a placeholder.
-//
-// If a file is replaced by one with the same size and the same time, a reader may get old chunks,
-// or a mix:
-//
-//   - with a guessed version, if it opens the file before the cache has asked for the version
-//     again;
-//   - with any other version that is not a hash, until you remove the file from the cache;
-//   - with a hash, only on systems other than Linux, and if the file is not replaced by renaming.
-//     That lasts for a TTL if the file has a placeholder and up to 16 MiB, and otherwise until you
-//     remove it.
+// If the time is missing, or is a placeholder that reproducible builds give to all files (before
+// 1986, or the first second of a year), the version is a hash of the content. The same goes for a
+// file of up to 16 MiB whose time is under two seconds old or has whole seconds. Each process reads
+// the whole file to hash it, and may do so again in each TTL if the file has up to 16 MiB.
 //
 // [the example]: https://github.com/peercache/peercache/blob/main/examples/files/directory.go
-// [when versions can be mixed]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
+// [how to replace a file safely]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 func FS(fsys fs.FS) Source {
 	return &fsSource{fsys: fsys, hashes: lru.New(lru.Options[hashRecord]{MaxBytes: hashCacheBytes})}
 }
@@ -109,7 +92,18 @@ type hashRecord struct {
 	version string
 }
 
-// Stat implements [Source]. It chooses the kind of version by the rules described at FS.
+// Stat implements [Source]. It chooses the kind of version by the rules described at FS. A file
+// over maxCheapHashSize with a recent time gets a guessed version (see Info.Guessed).
+//
+// If a file is replaced by one with the same size and the same time, a reader may get old chunks,
+// or a mix:
+//
+//   - with a guessed version, if it opens the file before the cache has asked for the version
+//     again;
+//   - with any other version that is not a hash, until the file is removed from the cache;
+//   - with a hash, only on systems other than Linux (see changeTime), and if the file is not
+//     replaced by renaming. That lasts for a TTL if the file has a placeholder and up to 16 MiB,
+//     and otherwise until the file is removed.
 func (s *fsSource) Stat(_ context.Context, name string) (Info, error) {
 	stat, err := s.stat(name)
 	if err != nil {

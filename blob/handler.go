@@ -44,10 +44,8 @@ const (
 // The name of a file is the request's path without its first slash. Use [http.StripPrefix] to serve
 // the files below a path. The handler serves no directory listings or index pages.
 //
-// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. A HEAD
-// reads no chunk, and a range reads the whole chunks that it touches. A request with more than 32
-// ranges gets the whole file. A client can resume an interrupted download with a range request that
-// has an If-Range header.
+// It answers GET and HEAD, with conditional requests and ranges as [http.ServeContent] does. A
+// request with more than 32 ranges gets the whole file.
 //
 // # Headers
 //
@@ -57,44 +55,33 @@ const (
 //
 //   - Content-Type, Content-Disposition and Cache-Control: the middleware's value wins. A file
 //     without a type gets the type of its extension, or application/octet-stream.
-//   - Content-Encoding and Content-Language: the origin's value wins. An object that is stored with
-//     gzip goes to every client as it is stored, as S3 sends it.
+//   - Content-Encoding and Content-Language: the origin's value wins. A file that is stored with
+//     gzip goes to every client compressed.
 //   - Content-Security-Policy and X-Content-Type-Options: both values are sent, so an uploader
-//     cannot weaken your policy. These two come only from [HTTP] and the module blob/s3, or from
-//     your own source if it passes its context on to them.
-//
-// The handler logs one warning if it serves HTML or SVG without any Content-Security-Policy, unless
-// the source is [FS] or [Options].Local is set. If the pages are your own, give them a policy, at
-// the origin or in a middleware.
+//     cannot weaken your policy. These two come only from [HTTP] and the module blob/s3, so a
+//     source that wraps them must pass its context on.
 //
 // # Errors
 //
 //   - 403: the origin refuses access.
 //   - 404: the file does not exist, or its name is invalid.
-//   - 405: the method is neither GET nor HEAD.
-//   - 412 and 416: a precondition has failed, or the range is outside the file.
 //   - 502: the origin has failed, and so have the retries.
 //   - 503: [Cache.Open] has returned [peercache.ErrOverloaded].
 //
 // The cause of a 403, 502 or 503 goes to Options.Logger, and never to the client. Every error has
-// "Cache-Control: no-store". The handler also deletes the lifetimes that a middleware has set for
-// the file, in Expires, CDN-Cache-Control, Surrogate-Control and the like.
+// "Cache-Control: no-store", and loses the lifetimes that a middleware has set in headers such as
+// Expires.
 //
 // # Downloads that fail
 //
-// If a file was replaced before the request, the client gets a whole file: the old one if that is
-// in memory, and otherwise the new one. To ensure this, the handler checks that it can read the
-// requested range before it sends a status, which may cost a request to the origin. In a cluster,
-// it skips the check for a minute after it has sent the whole file.
+// If a file was replaced before the request, the client normally gets a whole file: the old one if
+// that is in memory, and otherwise the new one. If a read fails during a download, the handler
+// panics with [http.ErrAbortHandler], so that the client gets an error. Without an [http.Server],
+// it just returns.
 //
-// If a read fails during a download, the handler panics with [http.ErrAbortHandler]. The client
-// then gets an error, even over HTTP/2 or behind a middleware that compresses. Without an
-// [http.Server], as in a test with a recorder, the handler just returns.
-//
-// A middleware that recovers from panics should pass this panic on, as it should for
-// httputil.ReverseProxy. If a middleware swallows the panic, or gives the request a context that is
-// not derived from the server's, then each wrapper of the ResponseWriter needs an Unwrap method
-// (see [http.ResponseController]). Otherwise a truncated download can look complete.
+// A middleware that recovers from panics should pass this panic on. If one swallows it, or replaces
+// the request's context with an unrelated one, each wrapper of the ResponseWriter needs an Unwrap
+// method (see [http.ResponseController]). Otherwise a truncated download can look complete.
 func (c *Cache) Handler() http.Handler { return c.handler }
 
 // A handler implements both Cache.Handler and Cache.SandboxedHandler.

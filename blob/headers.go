@@ -38,7 +38,9 @@ func infoOf(header http.Header, size int64) Info {
 
 	// A version that is derived from the time and the size may stay the same when the content
 	// changes. That is likely if the time is the placeholder of a reproducible build, or is very
-	// recent.
+	// recent. Old and new chunks can then be mixed only until the cache asks for the version again.
+	// A version that is not recognized as a guess stays until the file is removed: the time is
+	// older, Last-Modified is missing, or the ETag hides what it is made of.
 	info.Guessed = containsTimeOrSize(info) && (isPlaceholder(modified) || isRecent(modified, dateOf(header)))
 	return info
 }

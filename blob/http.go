@@ -43,63 +43,43 @@ const (
 // HTTP returns a source of the files below a URL, such as a web server or a public bucket. It
 // returns an error if base is not an http or https URL. The source is a [SmallFileSource].
 //
-// The source sends only GET requests, with Range and If-Match headers, and follows redirects. If
-// base has a query, the source sends it with each initial request, but never to the target of a
-// redirect.
+// Names follow the rules of [FS]. A file is missing if the server answers 404, 410 or 414. Status
+// 401 and 403 are [fs.ErrPermission].
 //
-// A nil client means [http.DefaultClient]. To sign requests, give the client a Transport that signs
-// them, or use the module blob/s3.
+// The source sends only GET requests, with Range and If-Match headers, and follows redirects. It
+// sends the query of base with each request, but never to the target of a redirect. For a file over
+// 16 MiB, the server must support Range, and send both the size and either a strong ETag or
+// Last-Modified. Smaller files need none of that, but each chunk may then cost a download of the
+// whole file.
 //
-// [http.DefaultTransport] keeps two idle connections to a host, so over HTTP/1 each burst of loads
-// opens new ones. To avoid that, give the client an [http.Transport] with MaxIdleConnsPerHost set
-// to [Options].MaxLoads. Choose less if the origin limits its connections, because the idle ones of
-// all processes count against that limit.
+// # The client
 //
-// Over HTTP/2, the default transport keeps using a connection that has gone silent, so loads and
-// their retries can fail for many minutes. To avoid that, set SendPingTimeout and PingTimeout in
-// the transport's [http.HTTP2Config], such as to 5 seconds each.
+// A nil client means [http.DefaultClient]. To sign requests, use a Transport that signs them, or
+// the module blob/s3. Two defaults of [http.Transport] are worth changing:
+//
+//   - Set MaxIdleConnsPerHost to [Options].MaxLoads, or over HTTP/1 each burst of loads opens new
+//     connections. Choose less if the origin limits its connections.
+//   - Set SendPingTimeout and PingTimeout in its [http.HTTP2Config], such as to 5 seconds each.
+//     Otherwise a silent HTTP/2 connection can make loads fail for many minutes.
 //
 // # Versions
 //
 // The version of a file is its strong ETag. Without one, it is the file's size and Last-Modified,
-// and without those, a hash of its content. The manual says [when that is not enough]. Mirrors
-// behind one URL must give each file the same ETag and Last-Modified. If they do not, reads fail
-// with an error that names this cause.
+// and without those, a hash of its content. nginx and Apache make their ETags from the size and the
+// time too. If new content gets the same version, readers may get old chunks, or a mix, until you
+// remove the file from the cache. See [how to replace a file safely].
 //
-// nginx and Apache make their ETags from a file's size and modification time. Such a version is
-// guessed (see [Info].Guessed) while the time is under two seconds old, and always if it is a
-// placeholder, as described at [FS]. If a file is replaced by one with the same size and the same
-// time, a reader may get old chunks, or a mix:
+// Reads fail if mirrors behind one URL give a file different versions, or if a server sends no
+// strong ETag and the current time as Last-Modified. In the second case, delete that header at the
+// server or in the client's Transport.
 //
-//   - with a guessed version, if it opens the file before the cache has asked for the version
-//     again;
-//   - until you remove the file from the cache, if the time is older and not a placeholder, if the
-//     server sends no Last-Modified, or if its ETag hides that it is made of size and time.
+// # Directories
 //
-// For a file over 16 MiB, the server must support Range requests, and send both the size and either
-// a strong ETag or Last-Modified. Otherwise the source returns an error. Smaller files need none of
-// that, but each chunk may then cost a download of the whole file.
+// A name does not exist if its redirects end at a path with a final slash. The exception is an
+// index.html that the source can tell from a directory listing. Turn listings off if the server
+// sends them at a path without a final slash, because the source takes those for files.
 //
-// If a server sends the current time as Last-Modified, and no strong ETag, reads fail because the
-// file seems to have changed. Let the server send the real time or none, or delete that header in
-// the Transport of client.
-//
-// # Missing files and directories
-//
-// Names follow the rules of [FS]. A file is missing if the server answers 404, 410 or 414. Status
-// 401 and 403 are [fs.ErrPermission].
-//
-// A directory is not a file: a name does not exist if its redirects end at a path with a final
-// slash. If the server reports an outage at that path, the call is retried instead. Turn directory
-// listings off if the server sends them at a path without a final slash, because the source takes
-// those for files.
-//
-// Some servers, such as [http.FileServer], redirect index.html to its directory, and answer there
-// with either the page or a listing. The source accepts the answer as index.html only if it has
-// "Accept-Ranges: bytes", has up to 16 MiB, and does not begin like a listing of Go, nginx or
-// Apache. Otherwise the file counts as missing.
-//
-// [when that is not enough]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
+// [how to replace a file safely]: https://github.com/peercache/peercache/blob/main/docs/files.md#when-versions-can-be-mixed
 func HTTP(base string, client *http.Client) (Source, error) {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {

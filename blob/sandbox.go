@@ -25,9 +25,8 @@ import (
 //
 //   - HTML, SVG and XML are shown without running their scripts or submitting their forms, and do
 //     not count as pages of your service.
-//   - Images and downloads work. So do audio and video, in your pages and in a tab of their own.
-//     Their policy is "sandbox allow-same-origin", which the player needs, and which still forbids
-//     scripts.
+//   - Images and downloads work. So do audio and video, for which the policy is "sandbox
+//     allow-same-origin". That still forbids scripts.
 //   - A PDF opens in the browser's viewer, in a tab or an iframe. If another browser refuses to
 //     show it, send "Content-Disposition: attachment", so that the browser saves the file.
 //   - Text that a page includes with <script src> does not run, unless its type is JavaScript.

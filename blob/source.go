@@ -22,17 +22,9 @@ import (
 //	HTTPStatusCode() int       // only the statuses 408, 429 and 5xx are retried
 //	RetryAfter() time.Duration // the shortest wait before the next call
 //
-// The number of attempts depends on the error:
-//
-//   - After one of these statuses or a broken connection, the cache retries a chunk until
-//     Options.LoadTimeout. The waits grow from 50 ms to 2 seconds. A RetryAfter beyond LoadTimeout
-//     fails the read.
-//   - After the same errors, Open makes seven attempts. Their waits add up to about three seconds,
-//     or more if RetryAfter says so.
-//   - Other errors get four attempts.
-//
-// As an exception, Open does not retry status 500 if the name has a path segment of over 255 bytes,
-// which most file systems refuse.
+// After one of these statuses or a broken connection, the cache retries a chunk until
+// [Options].LoadTimeout, and Open normally retries for about three seconds. Other errors get four
+// attempts. A RetryAfter beyond LoadTimeout fails the call.
 type Source interface {
 	// Stat describes the current version of a file. The error wraps [fs.ErrNotExist] if there is
 	// none.

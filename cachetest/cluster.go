@@ -27,8 +27,8 @@
 // The messages also keep synctest from detecting a deadlock. Give go test a short -timeout, or a
 // blocked test runs for ten minutes.
 //
-// Prefer testing with real caches and a mock database. If you do need to mock a cache, declare an
-// interface with the methods that your code calls, usually Get and Remove.
+// Prefer real caches and a mock database. To mock a cache anyway, declare an interface with the
+// methods that your code calls.
 //
 // [the guide]: https://github.com/peercache/peercache/blob/main/docs/testing.md
 package cachetest
@@ -185,11 +185,10 @@ func NewClusterWith(tb testing.TB, n int, options func(i int, opts *peercache.No
 // each node passes that list to [peercache.Node.SetPeers] whenever it changes:
 //
 //   - A new node is listed at once, and a node is taken off the list when its Leave is called. The
-//     other nodes learn of the change within 0.2 seconds, each at a different time.
+//     other nodes learn of the change within 0.2 seconds.
 //   - A node that is killed, paused or cut off stays listed for 10 seconds, until its lease expires.
 //   - A node that cannot reach the registry keeps its last list, and is listed again when it
-//     reconnects. If its lease expired in the meantime, it removes no peer from its list for 20
-//     seconds, because its peers may have had the same outage.
+//     reconnects. If its lease has expired, it then drops no peer for 20 seconds.
 //
 // In a partitioned cluster, the registry is on the side of the nodes that [Cluster.Partition] did
 // not name. A Partition that names all nodes therefore simulates an outage of the registry.

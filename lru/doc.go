@@ -19,11 +19,9 @@
 //
 // # Concurrency
 //
-// Keys are spread over shards, each with its own mutex. A hit in [Cache.Get] or [Cache.Peek] takes
-// that mutex only if another call is changing the same shard at that moment.
-//
-// The bounds apply to the whole cache and are not divided among the shards, so a single entry may be
-// as large as MaxBytes, whatever the number of shards.
+// Keys are spread over shards, each with its own mutex, which a hit in [Cache.Get] or [Cache.Peek]
+// normally does not take. The bounds are not divided among the shards, so a single entry may be as
+// large as MaxBytes.
 //
 // # Time
 //
@@ -35,17 +33,8 @@
 // # Eviction
 //
 // To make space, the cache evicts the entries that are least likely to be requested again. Despite
-// the package's name, how recently an entry was used is only one of the criteria. Plain LRU order
-// would let a single scan over many keys flush the whole cache.
-//
-// The algorithm is S3-FIFO (Yang et al., "FIFO queues are all you need for cache eviction",
-// SOSP 2023): new entries start in a small queue, and those that prove useful move to a main queue.
-// Unlike W-TinyLFU, it does not have to reorder a list on every hit. The cache extends it in two ways:
-//
-//   - The size of the small queue adapts to the workload, by the learning rule of ARC (Megiddo and
-//     Modha, FAST 2003).
-//   - A frequency sketch decides on admission to the main queue, as in TinyLFU (Einziger, Friedman
-//     and Manes, ACM Transactions on Storage 13(4), 2017).
+// the package's name, the algorithm is not LRU, in which one scan over many keys flushes the cache.
+// It is S3-FIFO, extended with ideas from ARC and TinyLFU.
 //
 // A new entry that is not requested soon is evicted early, which suits values that can be loaded
 // again. For values that are written now and read later, set [Terms].Protected.
@@ -56,6 +45,5 @@
 // elsewhere. This package calls such entries minor, and all others major.
 //
 // By default, minor entries have a smaller bound of their own within MaxBytes, and are evicted
-// before major ones: see [Terms]. With [Options].MinorFillsRoom, they may also fill all the space
-// that major entries leave free, and minor entries that are in use are not evicted first.
+// before major ones. See [Terms].Minor and [Options].MinorFillsRoom.
 package lru

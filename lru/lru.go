@@ -379,8 +379,7 @@ func (c *Cache[V]) PeekTerms(key string, now int64) (v V, expires int64, ok bool
 //   - Concurrent calls took all the space that was made for the entry. This requires an extreme
 //     number of concurrent calls.
 //
-// Each Set also checks the next few entries of its shard, and removes those that have expired.
-// Expired entries therefore do not stay forever, even if they are never requested again.
+// Each Set also removes a few expired entries, so they do not stay forever.
 func (c *Cache[V]) Set(key string, now int64, v V, t Terms) bool {
 	bytes := charge(key, t.Size)
 	if !c.fits(bytes, t) || t.Expires <= now {

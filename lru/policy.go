@@ -3,9 +3,10 @@ package lru
 import "cmp"
 
 // This file chooses which entry a shard evicts. Most of it concerns major entries, those without
-// Terms.Minor. They live in two FIFO queues, as in S3-FIFO (Yang et al., SOSP 2023): a new entry
-// starts in the small queue, and is promoted to the main queue if it proves useful. A hit does not
-// move an entry. It only increments the entry's use counter, unless that is already at maxUses.
+// Terms.Minor. They live in two FIFO queues, as in S3-FIFO (Yang et al., "FIFO queues are all you
+// need for cache eviction", SOSP 2023): a new entry starts in the small queue, and is promoted to
+// the main queue if it proves useful. Unlike in W-TinyLFU, a hit does not move an entry. It only
+// increments the entry's use counter, unless that is already at maxUses.
 //
 // An eviction examines the oldest entries of the queues:
 //
@@ -13,9 +14,10 @@ import "cmp"
 //     goes through the small queue again.
 //   - The oldest entry of the main queue goes through that queue again if its counter is above 0,
 //     and the counter is decremented. Otherwise it is the victim, the main queue's next entry to go.
-//   - An entry that leaves the small queue unused competes with the victim, as in TinyLFU. A
-//     frequency sketch estimates how often each of the two keys was requested recently. The new
-//     entry replaces the victim if it is clearly more popular, and is evicted otherwise.
+//   - An entry that leaves the small queue unused competes with the victim, as in TinyLFU
+//     (Einziger, Friedman and Manes, ACM Transactions on Storage 13(4), 2017). A frequency sketch
+//     estimates how often each of the two keys was requested recently. The new entry replaces the
+//     victim if it is clearly more popular, and is evicted otherwise.
 //
 // The best size for the small queue depends on the workload. A loop over the keys needs no small
 // queue, but if recent keys are the popular ones, it should be nearly the whole cache. Its share of

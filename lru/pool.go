@@ -90,9 +90,7 @@ const (
 // exceed that limit while there is free space.
 //
 // Any cache may use the free space. When the pool is full, space moves to the cache in which it
-// saves the most misses: a cache grows if the entries that it evicts are soon set again, and shrinks
-// if they are not. In a cache with protected entries, a miss for an evicted key counts like a Set of
-// that key. Two rules take precedence:
+// saves the most misses. Two rules take precedence:
 //
 //   - A cache that has had no Set and no hit for 75 seconds loses its entries first.
 //   - A cache that is in use and needs less than 1/64 of MaxBytes keeps all its entries, unless such

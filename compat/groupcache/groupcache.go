@@ -13,9 +13,8 @@
 //   - Expiry: see [Expire].
 //   - Removals: see [Group.Remove].
 //   - Failover: see [the guarantees].
-//   - No deadlock when peer lists differ. In the original, two processes that each think the other
-//     owns a key wait for each other, forever if the request has no deadline. With this package,
-//     both might load the key instead.
+//   - No deadlock when two processes each think that the other owns a key. Both might load the key
+//     instead.
 //
 // # Differences
 //
