@@ -100,7 +100,8 @@ func (o outcome) isFailing() bool {
 //
 // The median of a few calls can be misleading. If some keys are always slow, most of the calls will
 // occasionally be for those keys by chance. The lower bound allows for that
-// (TestFewSlowLoadsByChanceAreNoSlowOrigin).
+// (TestFewSlowLoadsByChanceAreNoSlowOrigin). For it to be slow, all of 3 calls must be slow, or 15
+// of 20.
 func (o outcome) typicalTime() (median, lowerBound time.Duration) {
 	n := o.counts.loadCalls
 	if math.Round(n) < minCalls {

@@ -16,7 +16,8 @@ import (
 // compared with the calls of the others.
 //
 // The page's verdict names a slow process, but does not count it as a problem, because the process
-// may merely own the few expensive keys of a cache.
+// may merely own the few expensive keys of a cache. Just after a slow origin has recovered, the
+// verdict may also name a process that has loaded little since.
 
 const (
 	// slowProcessLoadTime is how long a process's loads must take before it can count as slow. It

@@ -9,35 +9,23 @@
 // enough: the page accepts any Host header, so a malicious website can reach it through an
 // operator's browser (DNS rebinding).
 //
-// The page uses html/template, which makes the linker keep unused methods throughout your program.
-// It therefore adds about 4 MB to a minimal service, but 10 MB to a service that also uses the S3
-// SDK and pgx. A program that uses templates itself has already paid that cost.
+// The page adds about 4 MB to a minimal service, and 10 MB to one that also uses the S3 SDK and
+// pgx, because html/template makes the linker keep unused methods.
 //
 // # The verdict
 //
 // At the top of the page, the verdict says whether anything is wrong. It covers about the last 10
-// seconds. If a loader was called fewer than 20 times in that period, the verdict covers its last
-// 20 calls, but ignores calls that are older than both a minute and ErrorTTL. The thresholds are:
+// seconds or, for a loader that is rarely called, up to its last 20 calls. Among other problems, it
+// normally reports that:
 //
-//   - Failed loads are a problem if over 5% of all loads fail. One or two failures count only if no
-//     load succeeds.
-//   - If loads keep failing in one process and succeed in the others, the page marks that process
-//     in the panel "Processes", and judges the origin (the loader's data source) by the healthy
-//     processes alone. The page names the process after 10 seconds, provided that the others are
-//     loading keys and at most 5% of their loads fail.
-//   - The origin is slow if the median time of at least three loads is far longer than usual. The
-//     fewer loads there are, the larger the share that must be that slow: all of 3, or 15 of 20.
-//   - The page says that loads are far slower in one process if nearly all of its last 20 calls are
-//     far slower than the calls in the other processes. Just after a slow origin has recovered, the
-//     page may name a process that has loaded little since. The cluster still counts as healthy,
-//     because that process may just have a few expensive keys.
-//   - The page says that a former member still serves if the cluster dropped it over 3 seconds ago,
-//     and it still reaches its peers. (A member is a process that has joined the cluster. If it
-//     stops responding, the others normally drop it and take over its keys.)
-//   - The page says that Removes or Sets have just failed if a process's count of PartialErrors
-//     grew within the last 5 seconds. Processes that run v0.11.0 or earlier do not report that.
-//   - A warning in the logs counts as a problem for 90 seconds. The warning "loads keep failing in
-//     this process" does not count.
+//   - over 5% of the loads fail, or one process cannot load while the others can;
+//   - the origin (the loader's data source) is far slower than usual;
+//   - a process that the cluster has dropped still serves;
+//   - a Remove or Set has returned a PartialError within the last 5 seconds;
+//   - a process has logged a warning within the last 90 seconds.
+//
+// The verdict also names a process whose loads are far slower than the others', but the cluster
+// then still counts as healthy.
 //
 // # JSON API
 //
@@ -181,11 +169,9 @@ const maxForm = 1 << 20
 // Handler returns the handler that serves the status page of n's cluster. It works at any path,
 // even before the node has joined and after it has left. opts may be nil.
 //
-// An open page updates itself every 2 seconds, and a tab in the background at most every 30
-// seconds. A closed page costs nothing. The handler asks the peers for their statistics at most
-// once every 900 ms, however many pages are open, and waits up to 2 seconds for their answers. A
-// panel stops updating while text in it is selected, so that the text can be copied. The verdict is
-// always updated. If the process that serves the page stops answering, the browser tab shows "?".
+// An open page updates itself every 2 seconds, and a closed page costs nothing. The handler asks
+// the peers for their statistics at most once every 900 ms, however many pages are open, and waits
+// up to 2 seconds for their answers.
 //
 // If your login needs a password or a token in the address, as in ?token=T, the page's script keeps
 // it in updates, links and forms. The page reserves the parameters cache, key and format.
@@ -194,12 +180,9 @@ const maxForm = 1 << 20
 // own forms for cross-origin requests, and answers them with status 403. In nginx, use
 // "proxy_set_header Host $http_host".
 //
-// The panel "Hits" shows the hit ratio in the column "Without the origin".
-//
-// The panel "Removals" lists the open caches of this process that have no node, because their
-// removals reach no other process. It skips a cache if n has another one of the same name. Caches
-// without a node do not count as a problem, because a cache may be local on purpose, and the JSON
-// leaves them out.
+// The panel "Hits" shows the hit ratio in the column "Without the origin". The panel "Removals"
+// lists this process's open caches that have no node, because their removals reach no other
+// process. They do not count as a problem, and the JSON leaves them out.
 //
 // If n is nil, as in local development, the page shows the open caches of this process that have no
 // node, and all its actions work. If several of those caches have the same name, the page shows and
