@@ -24,8 +24,7 @@ import (
 // The metrics have the same names as those of package [peercacheprom]. The MeterProvider needs a
 // resource that identifies the process, as [the README] shows.
 //
-// A metric's unit is "s", "By", or the thing that it counts, such as "{key}". The metrics
-// peercache_gossip_health, peercache_ring_hash and peercache_info have no unit.
+// A metric's unit, if it has one, is "s", "By", or the thing that it counts, such as "{key}".
 //
 // [the README]: https://github.com/peercache/peercache/blob/main/telemetry/peercacheotel/README.md#metrics
 func Metrics(node *peercache.Node) sdkmetric.Producer {
