@@ -50,15 +50,19 @@ func (l *link) getMany() {
 	l.a.ask(l.b, time.Minute, keys...).wantValues(l.t)
 }
 
-// getConcurrently has n queries pending at once.
+// getConcurrently sends n queries in one write, and has them pending at once.
 func (l *link) getConcurrently(n int) {
 	synctest.Wait()
 	l.b.get = afterLoad(time.Millisecond)
+	l.client.mu.Lock()
+	l.client.writing = true // so the queries are only queued
+	l.client.mu.Unlock()
 	queries := make([]*asked, n)
 	for i := range queries {
 		queries[i] = newAsked(fmt.Sprint(i))
 		l.a.Ask(l.b.url, &queries[i].Query)
 	}
+	l.client.wake <- struct{}{}
 	for _, q := range queries {
 		<-q.done
 		q.wantValues(l.t)
@@ -85,6 +89,8 @@ func (l *link) trickle(d time.Duration) {
 func (l *link) sizes() map[string]int {
 	synctest.Wait()
 	c, s := l.client, l.server
+	c.mu.Lock() // orders these reads before the timeout check that may wake the reading goroutine
+	defer c.mu.Unlock()
 	clientRaw, serverRaw := c.body.(*securedConn).raw, s.tls.raw
 	return map[string]int{
 		"the client's frames":          len(c.in.buf),
@@ -147,10 +153,11 @@ func TestReplacedReadBufferIsCollected(t *testing.T) {
 		l.getConcurrently(1000)
 		l.a.ask(l.b, time.Minute, "x", "y").wantValues(t)
 		synctest.Wait()
-		if cap(l.server.batch.keys) == 0 || min(len(l.server.in.buf), len(l.client.in.buf)) <= smallBuffer {
+		buffers := map[string]weak.Pointer[byte]{"client": weak.Make(&l.client.in.buf[0]), "server": weak.Make(&l.server.in.buf[0])}
+		sizes := l.sizes()
+		if cap(l.server.batch.keys) == 0 || min(sizes["the client's frames"], sizes["the server's frames"]) <= smallBuffer {
 			t.Fatal("no Gets were batched, or a buffer has not grown")
 		}
-		buffers := map[string]weak.Pointer[byte]{"client": weak.Make(&l.client.in.buf[0]), "server": weak.Make(&l.server.in.buf[0])}
 		l.trickle(keepBuffer + 2*time.Second)
 		synctest.Wait()
 		runtime.GC()
