@@ -23,12 +23,14 @@ const module = "github.com/peercache/peercache"
 // mayImport lists, for a package, the packages of ours that it may import. Its tests may also
 // import the package itself. All tests may import internal/releasetest, internal/testport and internal/testtier. Packages without a row:
 //   - The root and the others below internal may import everything.
-//   - All others use the public API only: cachetest, compat, examples, and the modules beside this one.
+//   - All others use the public API only: compat, examples, and the modules beside this one.
 var mayImport = map[string]string{
 	"consistenthash":            "internal/base/tablehook",
 	"lru":                       "internal/base/lruhook",
 	"internal/base/lruhook":     "",
 	"internal/base/tablehook":   "",
+	"internal/base/defaultlog":  "",
+	"internal/base/memlimit":    "",
 	"internal/base/address":     "",
 	"internal/typed/cascade":    "",
 	"internal/base/clock":       "",
@@ -60,7 +62,8 @@ var mayImport = map[string]string{
 	"internal/typed/valuecodec": "internal/typed/cachelog internal/typed/codec internal/store internal/verify internal/wire",
 	"internal/typed/errorcodec": "internal/typed/cachelog internal/typed/causes internal/typed/codec internal/engine internal/store internal/transport internal/wire",
 	"internal/typed/loaders":    "internal/typed/cachelog internal/engine internal/typed/errorcodec internal/typed/manyerrors internal/store internal/typed/valuecodec internal/wire",
-	"blob":                      ". blob/internal/policy lru internal/typed/cascade",
+	"blob":                      ". blob/internal/policy lru internal/base/defaultlog internal/typed/cascade",
+	"cachetest":                 ". internal/base/defaultlog",
 	"status":                    ". internal/report internal/wire",
 	"bench/internal/user":       "internal/typed/codec", // its test checks the size of an encoding, which the API does not tell
 
@@ -70,10 +73,11 @@ var mayImport = map[string]string{
 
 // testsMayImport lists what the tests of a package may import besides. Most of these tests run clusters, which are
 // quicker if they share tables. Those of verify make a store, and those of the store a process that is cut off.
+// Those of compat/groupcache imitate a container.
 var testsMayImport = map[string]string{
 	"blob":              "blob/internal/servertest cachetest internal/ring/tables",
 	"cachetest":         "internal/ring/tables",
-	"compat/groupcache": "internal/ring/tables",
+	"compat/groupcache": "internal/base/memlimit internal/ring/tables",
 	"status":            "cachetest internal/clustertest",
 	"internal/store":    "internal/peers internal/wire",
 	"internal/verify":   "internal/invalidation internal/ring",
