@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/base/defaultlog"
 )
 
 const (
@@ -151,7 +152,7 @@ func (o *Options) withDefaults() Options {
 	}
 	// The upper limit keeps sums of timeouts from overflowing.
 	opts.LoadTimeout = min(cmp.Or(max(opts.LoadTimeout, 0), defaultLoadTimeout), chunkTTL)
-	opts.Logger = cmp.Or(opts.Logger, slog.Default())
+	opts.Logger = cmp.Or(opts.Logger, defaultlog.New())
 	return opts
 }
 

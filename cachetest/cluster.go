@@ -50,6 +50,7 @@ import (
 	"time"
 
 	"github.com/peercache/peercache"
+	"github.com/peercache/peercache/internal/base/defaultlog"
 )
 
 // This file starts and stops the nodes of a cluster. Each node gets a "host", a simulated machine
@@ -277,7 +278,8 @@ func (c *Cluster) startNode() int {
 	opts := &peercache.NodeOptions{Gossip: m.gossipAddr, Network: h.network(), Logger: logger}
 	if c.options != nil {
 		c.options(i, opts)
-		opts.Logger = slog.New(c.log.wrap(cmp.Or(opts.Logger, slog.Default()).Handler()))
+		opts = new(*opts) // the test may have kept opts, and must not see the result of defaultlog.New
+		opts.Logger = slog.New(c.log.wrap(cmp.Or(opts.Logger, defaultlog.New()).Handler()))
 	}
 	if c.registry != nil && len(opts.Secret) == 0 && opts.TLS == nil {
 		opts.Insecure = true
