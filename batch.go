@@ -27,10 +27,8 @@ import (
 // callers may be combined into one call, but only while their loads are queued because of
 // Options.MaxLoads or a [Limiter]. Each call counts as one load against these limits.
 //
-// One GetMany can therefore cause a query in every process, where a service without the cache would
-// make only one. If the hit ratio is low, read such keys from the origin directly. To check whether
-// the cache increases your number of queries, add up [Stats].LoadCalls over all processes, and
-// compare the sum with your number of GetMany calls.
+// One GetMany can therefore cause a query in every process. If the hit ratio is low, read such keys
+// from the origin directly.
 //
 // # Results
 //
@@ -64,14 +62,9 @@ import (
 //
 // # Extra loads
 //
-// When a GetMany has to load some keys, it also reloads those of its other keys that are in the
-// last 5% of their TTL, so that keys that are read together keep being loaded in one query. It
-// returns their cached values without waiting for the new ones.
-//
-// A batch loader that itself calls Get or GetMany, on any cache, can cause duplicate loads. Once it
-// has had to wait in such a nested call, other loaders no longer share its cache's running batches,
-// and load the keys that they need again. They cannot wait for a running batch, because that batch
-// might be waiting for them, which would be a deadlock.
+// A GetMany that has to load some keys also reloads its keys that are in the last 5% of their TTL,
+// so that they keep sharing one query. A batch loader that itself calls Get or GetMany, on any
+// cache, can cause duplicate loads.
 //
 // # Failed queries
 //
@@ -81,23 +74,9 @@ import (
 //
 // To limit the harm, values that are returned together with an error are cached for at most five
 // seconds, and the cache logs a warning, at most once a minute. Neither happens if err means
-// "not found", or if it is or wraps a [KeyErrors], even an empty one. If the values are complete
-// despite the error, as when one of several shards is down, return them with this error:
-//
-//	errors.Join(KeyErrors[string]{}, err, ctx.Err())
-//
-// All three parts are needed. The empty KeyErrors lets the values keep their TTL. Joining err makes
-// the keys without a value fail, where they would otherwise count as "not found". Without
-// ctx.Err(), values that arrive only at LoadTimeout would still last just five seconds.
-//
-// While a value that is limited to five seconds is cached, the keys of other GetMany calls are no
-// longer kept together in one query. One bad row that is read all the time can therefore multiply
-// the queries of the whole cache. Report such a row in a KeyErrors.
-//
-// An incomplete value can outlast the five seconds in two ways. First, [Options].StaleFor comes on
-// top of them: the incomplete value replaces the good stale value, and is then served stale itself
-// until a reload replaces it. Second, if another loader reads the value, that loader's result is
-// cached for its own TTL.
+// "not found", or if it is or wraps a [KeyErrors], even an empty one. [Options].StaleFor comes on
+// top of the five seconds, and a value that another loader computes from an incomplete one keeps
+// its own TTL.
 type BatchLoader[V any] func(ctx context.Context, keys []string) (vs map[string]V, ttl time.Duration, err error)
 
 // NewBatch is like [New], but takes a [BatchLoader]. It panics if load is nil.
@@ -121,18 +100,13 @@ func NewBatch[V any](name string, load BatchLoader[V], opts *Options) *Cache[V] 
 // or join it with other errors. If it is joined with an error of another type, the keys that have
 // neither an error nor a value fail with that other error.
 //
-// Values that are returned with a KeyErrors are cached for their whole TTL, whereas values that are
-// returned with a plain error are cached for at most five seconds. If the values are complete and
-// all other keys failed with err, return
+// Values that are returned with a KeyErrors are cached for their whole TTL. If the values are
+// complete and all other keys failed with err, as when one of several shards is down, return
 //
 //	errors.Join(KeyErrors[K]{}, err, ctx.Err())
 //
 // The context's error is needed for values that arrive at LoadTimeout, which otherwise do not keep
 // their TTL. If a query failed halfway, return no values, even with a KeyErrors.
-//
-// If many keys share one long error, such as an error that lists them all, give each key the same
-// error value, so that the cache serializes it only once. An error that is wrapped separately for
-// each key is serialized separately too.
 //
 //nolint:errname // it holds many
 type KeyErrors[K comparable] map[K]error

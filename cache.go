@@ -41,13 +41,6 @@
 //   - Do not modify a cached value, because all callers in a process share it.
 //   - The loader may run in another process, so put everything that it needs into the key.
 //
-// # The path of a Get
-//
-// On a miss, all callers that want the key in this process share one in-flight call. That call asks
-// the key's owner over HTTP, and the owner either answers from its memory or runs the loader.
-// Finding the owner takes no request, because all processes compute it from the same list of
-// members.
-//
 // # Further reading
 //
 // Package cachetest helps with tests, and package status serves a status page. See the [manual] for
@@ -99,6 +92,15 @@ import (
 // You may append to a slice that Get returns, because it has no spare capacity. The same goes for
 // the slice fields of a struct that Get returns by value. Clone any other slice before you append
 // to it, or all callers could write to the same array.
+//
+// With a node or CloneValues, the cache serializes values. Without a [Codec], that has these
+// hazards:
+//
+//   - A lookup in a map with time.Time keys can fail afterwards, so use t.UTC() or t.Unix() as the
+//     key.
+//   - These fields arrive as zero: a sync.Map, a field tagged peercache:"-", and a field tagged
+//     json:"-" that is unexported or contains a pointer, map or interface.
+//   - The tag json:"-" alone does not keep a secret from peers, so use both tags.
 //
 // The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. See the
 // manual for [which types a cache can hold] and [the limits on sizes].
@@ -298,20 +300,16 @@ func (c *Cache[V]) Get(ctx context.Context, key string) (V, error) {
 // the missing keys. A key that is repeated is fetched or loaded only once. To also load the keys in
 // one query, create the cache with [NewBatch].
 //
-// A key that is not found is left out of the map, and is not an error. However, if its "not found"
-// error also matches an element of [Options].Errors, GetMany reports it as a failure, so that the
-// caller can tell "forbidden" from "missing".
+// A key whose error is [ErrNotFound] or is listed in [Options].NotFound is silently left out of the
+// map. However, if its "not found" error also matches an element of [Options].Errors, GetMany
+// reports it as a failure, so that the caller can tell "forbidden" from "missing".
 //
 // If some keys fail, the map still holds the values of all other keys. The error joins one
-// [*PeerError] for each failed key. They are in the order of the keys, except that an error from
-// deserializing a cached value may come last. errors.Is and errors.As search all of these errors,
-// but the error's text names only the first three.
+// [*PeerError] for each failed key. They are normally in the order of the keys. errors.Is and
+// errors.As search all of them, but the error's text names only the first three.
 //
-// A GetMany that needs many loads gives way to other callers, so that it does not hold them up. This
-// applies if it needs over six times as many calls of the loader as may run at once. It still makes
-// progress, but may stay queued for longer than Options.LoadTimeout. It is never refused if there
-// are no other callers. Keys that another process has not answered after about 30 times LoadTimeout
-// fail with context.DeadlineExceeded.
+// A GetMany that needs many loads gives way to other callers, and may stay queued for longer than
+// Options.LoadTimeout.
 //
 // Split a long list of keys into pages whose values take only a small part of the process's memory.
 // MaxBytes covers neither the result nor the values that the owners keep until this process
@@ -350,14 +348,10 @@ type Entry[V any] struct {
 // Lookup never calls the loader, and does not wait for a [Cache.GetOrLoad] function. It stores
 // nothing and changes none of this process's statistics, so use Get for ordinary reads.
 //
-// Lookup asks the owner even if this process kept a local copy from an earlier Get, because the
-// copy does not record the entry's TTL. It returns the copy only if the owner has no entry or does
-// not respond. The TTL is then the time until the copy expires or is next compared with the owner's
-// entry, which is at most [Options].CopyTTL, or 10 seconds by default.
-//
-// If the owner does not respond, Lookup asks the process that is next in line for the key. If that
-// fails too, and this process has no local copy, Lookup returns a [*PeerError] that names the
-// owner.
+// Lookup returns this process's local copy only if the owner has no entry or does not respond. The
+// TTL is then at most [Options].CopyTTL, or 10 seconds by default. If there is no copy, and neither
+// the owner nor the process that is next in line responds, Lookup returns a [*PeerError] that names
+// the owner.
 func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool, err error) {
 	v, ttl, ok, err := c.core.Lookup(ctx, key)
 	if !ok {
@@ -372,9 +366,11 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 
 // Set stores v under key, and drops the old value in every process. If the key is being loaded, v
 // also replaces the result of that load. Call Set after you write v to the origin, to save the next
-// load. Set waits for the other processes and reports errors as [Cache.Remove] does.
+// load. ttl means the same as for a [Loader], so with a negative ttl Set only removes the key.
 //
-// ttl means the same as for a [Loader], so with a negative ttl Set only removes the key.
+// Set waits for the other processes and reports errors as [Cache.Remove] does. After a
+// [*PartialError], v may or may not be stored. If v cannot be serialized or is
+// [too large for a message], Set removes the key and returns that error.
 //
 // Prefer Remove if writers can race, because the older of two concurrent Sets may win. Do not call
 // Set inside a load, where it can bring back a removed value.
@@ -382,23 +378,6 @@ func (c *Cache[V]) Lookup(ctx context.Context, key string) (e Entry[V], ok bool,
 // A nil error does not mean that v is cached. If v does not fit into Options.MaxBytes, and in
 // [some failures], Set only removes the key. A process that has not yet joined its cluster keeps v
 // only until it joins, so wait for [Node.Ready] first.
-//
-// The value must reach the key's owner within 1.7 seconds. If the owner does not accept it, Set
-// tries the next process. Processes that have left or refuse connections do not count as attempts,
-// and Set skips up to 32 of them.
-//
-// Two concurrent Sets can remove each other's values while processes disagree about the key's owner.
-// That lasts until all of them know of a join, leave or failure. It can last 2 seconds longer in a
-// process that is leaving, and 5 seconds longer in one that is short of CPU time.
-//
-// An earlier removal of the key can also erase v, if it arrives late while the key's owner is
-// catching up on Sets and Removes that it missed.
-//
-// A cache that only Set fills evicts no value to restore a replica (see Options.Replicas). An hour
-// after such a cache was too full for its replicas, half of them can still be missing.
-//
-// If v cannot be serialized or is [too large for a message], Set removes the key and returns that
-// error. After a [*PartialError], v may or may not be stored.
 //
 // [some failures]: https://github.com/peercache/peercache/blob/main/docs/failures.md#when-a-set-loses-its-value
 // [too large for a message]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
@@ -429,62 +408,41 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 	return partialError(c.core.Set(ctx, key, value, ttl))
 }
 
-// Remove deletes keys from the cache in all processes of the cluster. Removing a key that is not
-// cached is not an error. An invalid key is an error, but the other keys are still removed.
+// Remove deletes keys from the cache in all processes of the cluster. When it returns nil, no
+// member of the cluster serves the old values. See [promise 7] of the guarantees for the exact rule
+// and its limits.
+//
+// If some processes do not acknowledge the removal in time, Remove returns a [*PartialError].
+// Removing a key that is not cached is not an error. An invalid key is an error, but the other keys
+// are still removed.
+//
+// ctx does not cancel the removal. Even if ctx has already ended, Remove drops the keys in this
+// process and sends the removal to the others, so a request that is canceled just after its commit
+// does not lose its Remove. But such a call does not wait. In a cluster it normally returns a
+// [*PartialError], and the removal is lost if this process exits before sending it. To make Remove
+// wait, pass a context from [context.WithoutCancel].
 //
 // Call Remove after you commit the change to the origin. Otherwise a Get between the Remove and the
 // commit could cache the old value again. In particular, do not call it in an ORM hook such as
 // GORM's AfterSave, which runs before the commit.
 //
-// If you change the origin without a Remove, the old value can come back even after the new one was
-// loaded. For example, when a key moves to a new owner, the previous owner's entry can arrive late
-// and replace the newer value. Callers then get the old value until it expires.
-//
 // Call Remove even if the write returned an error, because the origin may have committed it. Run
 // the write on a context from [context.WithoutCancel], with its own timeout, because a canceled
 // write may return at once and then commit after the Remove.
 //
-// When Remove returns nil, no member of the cluster serves the old values. See [promise 7] of the
-// guarantees for the exact rule and its limits. If some processes do not acknowledge the removal in
-// time, Remove returns a [*PartialError].
-//
-// Remove normally skips [a new process whose port is blocked], because that process asks its peers
-// not to wait for it. But in these cases, Remove fails until you open the port or stop the process:
-//
-//   - The new process cannot reach one of the members.
-//   - Some members can reach the new process, but others cannot.
-//   - The new process got no answer from any member in its first second.
-//   - The new process later lost contact with all members for about 10 seconds.
-//   - The process that calls Remove has left the cluster, and so have all the other members.
-//
-// Every call costs a round trip to each process and waits for the slowest, so one call with many
-// keys is cheaper than many calls.
-//
-// However, if the loader computes one key from another, make two calls: remove the source first,
-// and then the computed key. The order holds only if the first call returns nil. So pass a context
-// from [context.WithoutCancel], which lets that call wait, and repeat both calls after an error.
-//
-// A busy cluster sends its removals in batches, which can delay a call by up to 25 ms. If the
-// cluster has many writes, read about [the cost of writes] before you pass a short deadline.
-//
-// A key that is removed very often is also loaded very often. If its readers can accept an old
-// value, give it a short TTL instead of calling Remove.
-//
-// ctx does not cancel the removal. Even if ctx has already ended, Remove drops the keys in this
-// process and sends the removal to the others, so a request that is canceled just after its commit
-// does not lose its Remove. The exception is a process that exits before it has sent the removal. To
-// rule that out, pass a context from [context.WithoutCancel].
-//
-// To remove keys without waiting, pass a canceled context. In a cluster, Remove then normally
-// returns a [*PartialError], which you can ignore. Other processes might serve the old values until
-// the removal reaches them, and a later removal might reach them first.
+// If the loader computes one key from another, make [two calls]: remove the source first, and then
+// the computed key. Let the first call wait, and repeat both calls after an error.
 //
 // Do not call Remove while holding a lock that [Options].OnInvalidate takes. Remove would hang,
 // even past the deadline of ctx.
 //
+// Every call costs a round trip to each process and waits for the slowest, so one call with many
+// keys is cheaper than many calls. If the cluster has many writes, read about [the cost of writes]
+// before you pass a short deadline.
+//
 // [promise 7]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-7
-// [a new process whose port is blocked]: https://github.com/peercache/peercache/blob/main/docs/failures.md#when-peers-cannot-reach-a-new-process
 // [the cost of writes]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#write-rate
+// [two calls]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#caches-that-depend-on-caches
 func (c *Cache[V]) Remove(ctx context.Context, keys ...string) error {
 	return c.addKeyTypeError(c.remove(ctx, keys), keys, "")
 }
@@ -521,16 +479,12 @@ func (c *Cache[V]) Clear(ctx context.Context) error {
 // A prefix has the same limits as a key. The empty prefix is an error; to remove all keys, use
 // [Cache.Clear].
 //
-// RemovePrefix costs more than Remove, because each process scans all the keys that it holds. A
-// scan takes about 0.1 s for a million keys, and the process keeps serving meanwhile. The call
-// waits at most a quarter of a second for each process's scan. To keep the scan short, put the keys
-// that you remove by prefix, such as the pages of lists, in a cache of their own.
-//
-// Calls in quick succession share one scan. Their keys are gone at once, even from [Cache.Stats],
-// but freeing the memory may then take 2 s per million entries. Until it is freed, a full cache may
-// evict other entries.
+// RemovePrefix costs more than Remove, because each process scans all the keys that it holds. To
+// keep [the scan] short, put the keys that you remove by prefix in a cache of their own.
 //
 // No statistic counts the entries that RemovePrefix or Clear drops.
+//
+// [the scan]: https://github.com/peercache/peercache/blob/main/docs/keys.md#removing-all-keys-of-a-tenant
 func (c *Cache[V]) RemovePrefix(ctx context.Context, prefix string) error {
 	if err := wire.CheckKey(prefix); err != nil {
 		return fmt.Errorf("%w (in RemovePrefix; Clear removes all keys)", err)
@@ -556,20 +510,13 @@ func (c *Cache[V]) addKeyTypeError(err error, keys []string, prefix string) erro
 // if necessary, and returns when the cache is within the new limit. Other processes keep their
 // limits. maxBytes has the same meaning as the option, even if it is 0 or negative.
 //
-// If the cached values are small, lowering the limit returns little memory to the system. To free
-// the memory without a restart, empty the cache with Resize(-1), and then call Resize with the
-// lower limit. Do this in one process at a time, because the dropped entries must be loaded again.
-// A cache without a loader loses them.
+// If the cached values are small, lowering the limit [returns little memory] to the system.
 //
 // After Resize(-1), the cache stores nothing, but each read still goes to the key's owner. To
 // [switch a cache off], also make your reads call the origin directly, and keep calling Remove.
 //
-// A process whose cache is off still loads keys for the others, until they have all switched theirs
-// off too. During a deploy that switches the cache off, ignore warnings that a stopping process
-// could not pass its entries on. When you switch the cache on again, it starts empty, so expect the
-// most queries to the origin at first.
-//
 // [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#add-an-off-switch
+// [returns little memory]: https://github.com/peercache/peercache/blob/main/docs/memory.md#when-the-cache-is-full
 func (c *Cache[V]) Resize(maxBytes int64) {
 	if c.client != nil {
 		return // a cache with a Client never stores anything
@@ -585,13 +532,11 @@ func (c *Cache[V]) Resize(maxBytes int64) {
 // Close does nothing.
 //
 // Most programs never call Close. Only a cache that has [Options].VerifyEvery and no node needs it.
-// You can also use it to discard a cache while the program keeps running, which is not possible for
-// a group in golang/groupcache.
+// You can also use it to discard a cache while the program keeps running.
 //
-// In a cluster, close a cache after [Node.Leave], which hands its entries off to other processes.
-// The node keeps the entries of a closed cache for 10 more seconds, so that a Leave that is
-// running, or begins in that time, can still hand them off. Otherwise they are dropped. They are
-// dropped sooner if you create and close another cache with the same name.
+// In a cluster, close a cache after [Node.Leave], which hands its entries off to other processes. A
+// closed cache normally keeps its entries for 10 seconds, in case a Leave is running or begins in
+// that time, and then drops them.
 func (c *Cache[V]) Close() {
 	if c.node != nil {
 		c.node.openCaches.Remove(c.core)
@@ -617,6 +562,5 @@ func (c *Cache[V]) Keys() iter.Seq[string] { return c.core.Keys() }
 // Stats returns the cache's statistics. Do not call it for each request: soon after a
 // [Cache.RemovePrefix], it may have to scan all keys, so that removed entries are not counted.
 //
-// A metrics scrape or the status page can cause the same scan. If you constantly remove prefixes
-// from a large cache, read its statistics rarely, or remove single keys instead.
+// A metrics scrape or the status page can cause the same scan.
 func (c *Cache[V]) Stats() Stats { return statsOf(c.core.Stats(), c.verifier.Stats()) }

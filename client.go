@@ -25,12 +25,8 @@ import (
 // keys, and the members keep no state about it, so its process may exit at any time.
 //
 // The client sends each call to one member, which removes the keys in the whole cluster. If that
-// member has left, dies or does not respond, the client retries. It first tries the other URLs that
-// were passed to Dial, then the same URL once more, in case it is a load balancer, and then the
-// members that it has learned of.
-//
-// A member that has lost its peers, or has never found any, cannot pass a removal on to them. If the
-// client reaches such a member, it also sends the removal to its other URLs.
+// member fails, the client retries at the other URLs that were passed to Dial, and at the members
+// that it has learned of.
 //
 // All methods of a Client are safe for concurrent use. A program needs only one client for each
 // cluster.
@@ -49,9 +45,8 @@ type Client struct{ core *client.Client }
 //	return client.Remove(ctx, "users", "gopher")
 //
 // Use Dial in a job, or in a worker that does not create the service's caches. If such a worker
-// joined the cluster, it would own a share of the keys. Gets of those keys would stay correct, but
-// would take extra requests. The worker would also have nowhere to put the entries that are handed
-// to it during a deploy, so those entries would be lost.
+// joined the cluster, Gets of its share of the keys would take extra requests, and deploys would
+// lose entries.
 //
 // Pass the URLs that the members passed to [NewNode], not their gossip addresses. One URL is
 // enough, because each answer names other members. However, a rolling deploy may replace all of
@@ -60,8 +55,7 @@ type Client struct{ core *client.Client }
 // on Kubernetes, or a load balancer that forwards upgraded connections.
 //
 // The client must be able to reach the port of the members' URLs. It does not need the gossip port.
-// Run it near the cluster, because a round trip to a member must not take more than 200 ms. Dial
-// also fails if its only URL is that of a member that answers very slowly.
+// Run it near the cluster, because a round trip to a member must not take more than 200 ms.
 //
 // opts may be nil, or the same options that the service uses. Dial uses Cluster, Secret,
 // AlternateSecret, TLS, Transport and Network, and ignores the other fields. The members accept the
@@ -72,23 +66,16 @@ type Client struct{ core *client.Client }
 //   - With TLS, the client needs no secret, but it needs a certificate that the members accept. The
 //     members' certificates must be valid for the host of the URL, or for ServerName.
 //   - Members without a Secret or TLS accept clients only if they set Insecure. That holds even on
-//     loopback, where a client looks like an outsider who comes through a reverse proxy.
+//     loopback.
 //
-// [Guard the credentials] of a client, because they also let a program join the cluster. If another
-// team only needs to remove keys, give that team an endpoint in your service that calls Remove.
+// [Guard the credentials] of a client, because they also let a program join the cluster.
 //
 // Dial returns an error if a URL or an option is malformed, or if no member accepts the client. In
-// the second case, the error gives a reason for each URL, as does the error of a later call that
-// reaches no member. The following reasons each call for a specific fix:
-//
-//   - "connection refused", or "the peer sent nothing": check the host, the port and the firewall.
-//   - "the peer has a different NodeOptions.Secret or NodeOptions.TLS": give the client the
-//     members' Cluster, Secret and TLS.
-//   - "this node cannot authenticate clients": give the members and the client a Secret.
-//   - "this node has not joined its cluster yet": wait until it is Ready, or pass more URLs.
-//   - "the member is too old for Dial": upgrade the service to peercache v0.3.0 or later.
+// the second case, the error gives [a reason] for each URL, as does the error of a later call that
+// reaches no member.
 //
 // [Guard the credentials]: https://github.com/peercache/peercache/blob/main/docs/security.md#jobs-and-other-clients
+// [a reason]: https://github.com/peercache/peercache/blob/main/docs/jobs.md#if-dial-fails
 func Dial(ctx context.Context, urls []string, opts *NodeOptions) (*Client, error) {
 	c, err := newClient(urls, cmp.Or(opts, new(NodeOptions)))
 	if err != nil {
@@ -142,9 +129,9 @@ func newClient(rawURLs []string, opts *NodeOptions) (*Client, error) {
 //   - A [*PartialError]. You normally need not retry: the member that got the call keeps
 //     delivering the removal, even after the client exits. However, if a loader computes one key
 //     from another, repeat both removals, as described at [Cache.Remove].
-//   - "the removal is not confirmed": no member could be reached, or ctx ended. The removal may
-//     never have been sent, and the client does not try again later, so repeat the call or fail the
-//     job. The client can still be used.
+//   - "is not confirmed": no member could be reached, or ctx ended. The removal may never have been
+//     sent, and the client does not try again later, so repeat the call or fail the job. The client
+//     can still be used.
 //   - "no member has a cache named": the name is not the one that the service passes to [New], or
 //     the service does not have that cache yet.
 //   - [ErrInvalidKey]: a key is empty or too long.

@@ -31,9 +31,6 @@ var (
 	// Callers also get ErrOverloaded if the key's owner has no memory for more requests, or if the
 	// loader returned it. See [Cache.GetOrLoad] for further causes.
 	//
-	// In a rare case, a Get is refused without having waited in the queue. That happens if its
-	// request reaches the key's owner just as the owner gives up on loading that key.
-	//
 	// [promise 5]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	ErrOverloaded = errOverloaded() // "peercache: overloaded"
 
@@ -71,15 +68,12 @@ func errClosed() error     { return store.ErrClosed }
 //
 // A field that cannot be serialized, such as an *http.Response, is zero in other processes. If the
 // cache has a node, New logs a warning that names the field. To send the field anyway, use [TypeAs]
-// for its type or for E. Alternatively, have the loader return your own error type, with only the
-// data that callers need. If E has such a field and also its own Marshal and Unmarshal methods, the
+// for its type or for E. If E has such a field and also its own Marshal and Unmarshal methods, the
 // cache serializes E with those methods.
 //
-// A field of type error is sent in the same way as the loader's error. If it holds an error that is
-// listed in Options.Errors, or that always counts as listed there, it arrives as that error. Any
-// other error arrives as a substitute, which has the same text, wraps the same listed errors, and
-// gives the same results for Timeout and Temporary. errors.Is also finds unlisted errors in the
-// substitute, unless the field belongs to an error that is itself in a field of another error.
+// A field of type error is sent in the same way as the loader's error. If it holds a listed error,
+// it arrives as that error. Any other error arrives as a substitute, which has the same text, wraps
+// the same listed errors, and gives the same results for Timeout and Temporary.
 //
 // Other processes get a copy of the error. If E is a pointer type and you have a sentinel of type
 // E, list that sentinel too. Otherwise errors.Is does not find it in other processes.
@@ -135,37 +129,24 @@ func (e *PeerError) Error() string {
 // Unwrap returns Err.
 func (e *PeerError) Unwrap() error { return e.Err }
 
-// A PartialError reports that some peers (other processes of the cluster) did not acknowledge a
-// Set, Remove, RemovePrefix or Clear within 2 seconds. The call took effect in all other processes,
-// including the caller's. The peers that the error names [may serve the old value] until the
-// message reaches them.
-//
-// You normally need not retry, because delivery continues in the background. See the manual for
-// [how to handle the error]. However, if a loader computes one key from another, a peer can rebuild
-// the computed value from the old source. In that case, [repeat both removals], beginning with the
-// source.
-//
-// The process keeps resending up to 10,000 calls to a peer that does not answer. It gives up after
-// ten minutes, or after 2 seconds if it has itself left the cluster. A peer that comes back later
-// asks the other processes for what it has missed.
-//
-// A slow peer normally causes no error as long as it answers within about a second, although calls
-// take up to twice its response time. The exception is a call that has to open a connection, which
-// takes several round trips, and so can fail even if each answer takes well under 2 seconds. A
-// process has to reconnect when the slowness begins, and after a minute without such calls. The
-// slow process's own calls succeed once it has reconnected.
-//
-// Calls normally survive a packet loss of up to 5%, as do Gets. With heavy loss, such as 40%, most
-// calls fail until the cluster drops the peer. If a firewall or a changed address keeps its peers
-// from connecting to a running process, their calls return this error until you repair the
-// connection or stop that process.
+// A PartialError reports that some peers did not acknowledge a Set, Remove, RemovePrefix or Clear
+// within 2 seconds. The call took effect in all other processes, including the caller's. The peers
+// that the error names [may serve the old value] until the message reaches them.
 //
 // If the caller's context ends before the 2 seconds are over, the call stops waiting, and the error
 // also matches ctx.Err().
 //
+// You normally need not retry, because delivery continues in the background for up to ten minutes,
+// or for 2 seconds if this process has left the cluster. However, if a loader computes one key from
+// another, a peer can rebuild the computed value from the old source. In that case,
+// [repeat both removals], beginning with the source.
+//
+// See the manual for [how to handle the error], and for [the failures that cause it].
+//
 // [may serve the old value]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-9
 // [how to handle the error]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#if-remove-returns-an-error
 // [repeat both removals]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#caches-that-depend-on-caches
+// [the failures that cause it]: https://github.com/peercache/peercache/blob/main/docs/failures.md#how-the-cluster-handles-a-failure
 type PartialError struct {
 	// Peers maps the URL of each peer that did not acknowledge to the reason. The map is never
 	// empty, and none of its errors is nil.

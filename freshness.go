@@ -54,11 +54,10 @@ func Changed(ctx context.Context) bool { return engine.KeyChangedRecently(ctx) }
 // The loader runs in this process, within MaxLoads and the Limiter. If some keys cannot be loaded,
 // the others are still compared, and the error joins one [*PeerError] for each failed key.
 //
-// Verify compares the content of those parts of a value that are serialized, so the order of a map
-// makes no difference. A query without ORDER BY does not fail your test either: if only the order
-// of a slice differs, Verify loads the key up to 32 more times, and reports it only if all these
-// loads agree. With a node, it still finds a list that a caller has sorted. Verify does report the
-// harmless differences that exist between a write and its Remove, and during Options.OriginLag.
+// Verify compares the parts of a value that are serialized. It ignores the order of a map, and of a
+// slice whose order varies between loads, which may take up to 32 more loads to find out. It does
+// report the harmless differences that exist between a write and its Remove, and during
+// Options.OriginLag.
 //
 // Verify reads the same value that Get returns, so modifying a value while Verify runs is a data
 // race. Without a node, a modified value shows up only as a difference from the origin.

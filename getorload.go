@@ -29,9 +29,8 @@ import (
 // GetOrLoad is not a lock. A second function for a key can start while the first is still running:
 // when the first caller gives up, after a Remove, during a deploy, or when a process fails.
 //
-// Unlike a loader, GetOrLoad cannot load keys in batches (see [BatchLoader]) or serve stale values
-// (see [Options].StaleFor). Its misses also cost more: if another process owns the key, a miss
-// takes two network requests instead of one.
+// Unlike a loader, GetOrLoad cannot load keys in batches or serve stale values. If another process
+// owns the key, a miss also takes two network requests instead of one.
 //
 // # The function
 //
@@ -39,22 +38,14 @@ import (
 // goroutine, at most once, and never after GetOrLoad returns.
 //
 // The context passed to load is derived from ctx, even with [Options].HideContext. It also ends
-// after Options.LoadTimeout and when the cache is closed. The cache logs one warning the first time
-// that a function runs for LoadTimeout, and one when a function takes a transaction from its
-// context.
+// after Options.LoadTimeout and when the cache is closed.
 //
 // load must pass its own context, rather than the request's, to [Changed] and to a nested Get or
-// GetOrLoad. Nested loads can deadlock without it. If you name the parameter ctx, as in the example
-// above, it shadows the request's ctx, so that you cannot pass the wrong one.
+// GetOrLoad. Nested loads can deadlock without it.
 //
 // Do not call GetOrLoad while holding a connection from a pool that any caller's function uses. The
 // waiting callers can exhaust the pool, so that the function gets no connection and they all time
 // out.
-//
-// If load wraps code that takes no context, the cache cannot cancel that code. Set LoadTimeout
-// above the code's longest running time, because a result that arrives later is never stored. If
-// the code makes nested calls, avoid the deadlock by setting Options.MaxLoads to -1 and leaving
-// Options.Limiter nil.
 //
 // load counts against Options.MaxLoads and the [Limiter] in this process, whichever process owns
 // the key. If these limits refuse it, a caller in another process runs its function instead. If
@@ -68,51 +59,27 @@ import (
 //
 //   - If the function fails, panics, or returns a result that is not stored, another caller runs
 //     its function. See also Options.ShareErrors.
-//   - If the running caller's context ends, another caller runs its function at once. Another caller
-//     also takes over if the running caller's process is killed or hangs. Whatever the first
-//     function returns after that is not stored, because it may be incomplete.
+//   - If the running caller's context ends, another caller runs its function at once. Another
+//     caller also takes over if the running caller's process is killed, hangs or closes the cache.
+//     Whatever the first function returns after that is not stored, because it may be incomplete.
 //   - If the function is still running after LoadTimeout, the waiting callers get
-//     context.DeadlineExceeded.
-//   - If the cache is closed in the running caller's process, a caller in another process runs its
-//     function.
+//     context.DeadlineExceeded, and its result is not stored.
 //   - If the key is set or removed in the meantime, the function's value goes only to the callers
 //     that arrived before that change.
 //
 // A process that is joining the cluster, or has left it, still gets the values that the cluster
 // has. But if a key is missing, each caller in that process may run its own function.
 //
-// # A key that keeps failing
+// # Results that are not stored
 //
-// After a few results in a row that are not stored, or sooner if the functions are slow, the
-// callers stop waiting for each other, and each runs its own function. These results are not stored
-// either.
-//
-// A process limits how many of these functions run at once for one key, so that other keys can
-// still be loaded. A caller gets ErrOverloaded if its function cannot start within a second, or
-// within half of the caller's remaining time. A call that is nested in another load is exempt from
-// the limit. See the manual for [the drawbacks] of this rule.
-//
-// The limit is 16 functions, but no more than about two thirds of Options.MaxLoads or of the
-// Limiter's limit, whichever is lower.
-//
-// If [Stats].LoadErrors grows while callers get ErrOverloaded, raising MaxLoads does not help. Set
-// Options.ShareErrors instead or, for a missing row, cache "not found".
-//
-// # A value with a negative TTL
-//
-// If a value has a negative TTL or is too large to store, only the caller whose function returned
-// it gets it. The other callers first take turns and then run their own functions, as for a key
-// that keeps failing. However, such a value is not a failure, so a process lets more functions for
-// that key run at once. Because of the waiting, a call can take up to about five times as long as
-// its function alone. If you know in advance that a value is private, skip the cache, or put the
-// user's ID into the key.
-//
-// One such key can take two thirds of the loads that Options.MaxLoads and the Limiter allow, and
-// several such keys can take them all. If their callers get ErrOverloaded, raise MaxLoads or the
-// Limiter's limit.
+// If a key [keeps failing], or its value has [a negative TTL] or is too large to store, its callers
+// soon stop waiting for each other, and each runs its own function. These results are not stored
+// either. A process limits how many such functions run at once, and the other callers can get
+// ErrOverloaded.
 //
 // [mistakes to avoid]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#mistakes-to-avoid
-// [the drawbacks]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#a-key-that-keeps-failing
+// [keeps failing]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#a-key-that-keeps-failing
+// [a negative TTL]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#values-that-must-not-be-cached
 func (c *Cache[V]) GetOrLoad(
 	ctx context.Context, key string, load func(context.Context) (V, time.Duration, error),
 ) (v V, _ error) {

@@ -20,27 +20,13 @@ import (
 // One string may list several seeds, separated by commas or white space, so you can pass the value
 // of an environment variable. An empty string is an error.
 //
-// Join normally returns within milliseconds, plus 2 ms for each member if there are more than 16.
-// It may return before the process is [Node.Ready]. It can take longer for these reasons:
-//
-//   - If the node's own host name cannot be resolved yet, Join first waits up to 10 seconds until
-//     it can.
-//   - Join tries each seed once, for 2 seconds in total or until ctx ends.
-//   - Members that do not respond delay it by 2 seconds at most.
-//
-// If DNS is slow, the process still joins in the background, as long as each lookup takes at most
-// 30 seconds. If round trips between the processes take 150 ms or more, they may log false warnings.
-//
-// A node accepts at most 4,096 new members in 10 minutes, which is enough for 20 deploys of 200
-// processes.
-//
-// A DNS name among the seeds needs A or AAAA records. According to its documentation, Amazon ECS
-// with a bridge network offers only SRV records. There, use each host's address as a seed, with the
-// host port that is published for gossip.
-//
 // Processes may start in any order, because it is not an error if no seed answers. Join then logs
 // that and returns nil, and the node keeps trying in the background until Leave. Until this process
 // finds the others, it is [a cluster of its own], and its Removes reach no other process.
+//
+// Join normally returns within milliseconds, and may return before the process is [Node.Ready]. It
+// tries each seed once, for 2 seconds in total or until ctx ends. If the node's own host name
+// cannot be resolved yet, Join first waits up to 10 seconds until it can.
 //
 // Join returns an error only if waiting would not help. The following errors leave the node
 // unchanged, and you may call Join again:
@@ -54,9 +40,7 @@ import (
 //
 // Join also fails if no seed accepts this process and one of the seeds disagrees with it about the
 // secret: the secrets differ, or only one side has a secret. After this error, the node has left
-// and cannot join again. If one process is running and Join fails like this in all the others, the
-// running process is probably their only seed, and has the wrong secret. Correct its secret, and
-// restart it.
+// and cannot join again.
 //
 // [a cluster of its own]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-8
 func (n *Node) Join(ctx context.Context, seeds ...string) error { return n.core.Join(ctx, seeds) }

@@ -60,6 +60,11 @@ import (
 // If a deploy changes K, the two versions of the program share no values. If they also give a key
 // different texts, a Remove by one version misses the other version's entry. Call Clear after such
 // a deploy.
+//
+// Renumbering the constants of an enum does not count as changing K, so one constant can get the
+// value that was cached for another. Give the enum MarshalText and UnmarshalText methods, which put
+// its name into the text. Otherwise, change [Options].Version when you renumber, and call Clear
+// after the deploy. MarshalJSON has no effect on keys.
 type Keyed[K comparable, V any] struct {
 	cache *Cache[V]          // stores the values under the texts of their keys
 	keys  *keytext.Format[K] // converts keys to texts and back

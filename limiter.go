@@ -21,9 +21,7 @@ import "github.com/peercache/peercache/internal/admission"
 // A loader may itself call Get, and does not count as working while it waits for that nested Get
 // (see [Loader]). To keep such waiting loaders from piling up, a Limiter also bounds the loaders
 // that have started and not yet returned: at each level of nesting, it allows one more than its
-// limit. For example, suppose that the loader of a cache of pages calls Get on a cache of users.
-// With a Limiter of 16, up to 17 page loaders may be in progress. Across both caches, up to 17
-// loaders work at once, and the others wait.
+// limit. So with a Limiter of 16 and one level of nesting, up to 17 loaders work at once.
 //
 // If loaders hold a database connection during a nested Get, the connection pool therefore needs at
 // least two more connections than the limit. For each further level of nesting whose loaders also

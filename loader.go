@@ -46,16 +46,10 @@ import (
 // when the callers give up, because the next caller will want the value too. The only exception is
 // a load that is still queued during an overload, which is dropped when all its callers are gone.
 //
-// Do not use request-scoped values from ctx, such as a user or a transaction. ctx carries the
-// values of a caller's context only if the load runs in the same process as the Get or GetMany that
-// started it, which is always the case without a node. It carries nothing but the span of
-// [NodeOptions].Tracer in these cases:
-//
-//   - a load for another process
-//   - a background reload
-//   - a load for Verify
-//   - a batch that serves several callers
-//   - any load if Options.HideContext is set
+// Do not use request-scoped values from ctx, such as a user or a transaction. ctx carries a
+// caller's values only if the load runs in the process of the Get or GetMany that started it. It
+// carries nothing but the span of [NodeOptions].Tracer in a load for another process, a background
+// reload, a load for Verify, a batch that serves several callers, or if Options.HideContext is set.
 //
 // # Nested loads
 //

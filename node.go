@@ -18,19 +18,9 @@ import (
 // converts between public and internal types, and package internal/node does the work. Its other
 // methods are in gossip.go, peers.go, ring.go, http.go, leave.go and stats.go.
 
-// A Node connects this process to a cluster: the processes of a service that share their caches.
-// The other processes of the cluster are its peers. A process normally has one node, which all its
-// caches use:
-//
-//	node, err := peercache.NewNode("http://:7947", &peercache.NodeOptions{Secret: secret, Serve: true})
-//	if err != nil {
-//		return err
-//	}
-//	users := peercache.New("users", loadUser, &peercache.Options{Node: node})
-//	server := newServer(users) // your own *http.Server
-//	go serveWhenReady(server, node.Ready())
-//	err = node.Run(ctx, "users.internal:7946") // until ctx ends
-//	return errors.Join(err, server.Shutdown(context.Background()))
+// A Node connects this process to a cluster: the processes of a service that share their caches. A
+// process normally has one node, which all its caches use. The package comment shows how to create
+// and run one.
 //
 // A node finds its peers by gossip, with [Node.Run] or [Node.Join], or gets a list of them from
 // [Node.SetPeers]. It answers their requests on its own server, if [NodeOptions].Serve is set, or

@@ -36,7 +36,8 @@ const defaultCluster = "peercache"
 // NodeOptions configures a node. The zero value of each field selects its default, and a nil
 // *NodeOptions selects all defaults. [NewNode] copies the struct.
 //
-// To find the option for a particular need, see the [index of options].
+// Most services set Cluster, Secret, Serve and MaxBytes. To find the option for a particular need,
+// see the [index of options].
 //
 // [index of options]: https://github.com/peercache/peercache/blob/main/docs/options.md#options-of-a-node
 type NodeOptions struct {
@@ -48,8 +49,7 @@ type NodeOptions struct {
 	// one of them gets an IP address that the other had before.
 	//
 	// A cluster may span availability zones, but run a separate cluster in each data center or
-	// cloud region. A cluster is meant for up to 200 processes. If a region has more, split it into
-	// clusters of about 50.
+	// cloud region. A cluster is meant for up to 200 processes.
 	Cluster string
 
 	// Secret encrypts and authenticates all traffic between processes, both gossip and requests.
@@ -61,21 +61,11 @@ type NodeOptions struct {
 	// decoding it. NewNode rejects a secret that has fewer than 16 bytes, or that only repeats a
 	// few bytes.
 	//
-	// Requests are encrypted with TLS 1.3, and gossip with AES-256-GCM. A node that rejects someone
-	// for lacking the secret logs "refused traffic from outside the cluster", at most once a minute.
-	//
-	// If a process joins while another is leaving, [Node.Join] may take 2 seconds. Without a secret,
-	// the first Sets and removals may then take up to a second.
-	//
 	// Do not log a NodeOptions, because that prints the secret.
 	Secret []byte
 
 	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret]. The
 	// manual says how often to do that, and gives steps with which no request fails. Default none.
-	//
-	// Rotation is needed because gossip's cipher, AES-GCM, is safe for only 2^32 messages per secret
-	// (NIST SP 800-38D). In a stable cluster, each process sends about 8 messages a second. So 200
-	// processes reach that limit in about a month, and 15 processes in just over a year.
 	//
 	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
 	AlternateSecret []byte
@@ -103,9 +93,9 @@ type NodeOptions struct {
 	//     InsecureSkipVerify, and set ClientAuth to tls.RequireAnyClientCert.
 	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
 	//
-	// Certificates are checked only when a connection is opened, and a connection can stay open
-	// until one of its two processes leaves the cluster. For renewals, leaks, and adding TLS to a
-	// running cluster, see the [guide to mutual TLS].
+	// Certificates are checked only when a connection is opened, and it can stay open until a
+	// process leaves. For renewals, leaks, and adding TLS to a running cluster, see the
+	// [guide to mutual TLS].
 	//
 	// [guide to mutual TLS]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
 	TLS *tls.Config
@@ -135,8 +125,8 @@ type NodeOptions struct {
 	// If the URL's address does not belong to this machine, for example behind NAT, set the host of
 	// Gossip to 0.0.0.0 or [::]. The server then listens at the URL's port on all addresses.
 	//
-	// If a container's port is published under a different number, put the published port in the URL,
-	// leave Serve unset, and mount Node.Handler on your own server.
+	// If a container publishes the port under a different number, put that number in the URL, and
+	// use Node.Handler instead of Serve.
 	//
 	// [timeouts and limits on connections]: https://github.com/peercache/peercache/blob/main/docs/security.md#limits-on-floods
 	Serve bool
@@ -150,17 +140,14 @@ type NodeOptions struct {
 	// they take. Leave Options.MaxBytes at 0, except to cap a cache whose loads are much cheaper
 	// than those of the other caches.
 	//
-	// A busy cache does not crowd out a small one, such as a cache of settings. If a cache needs
-	// under 1% of the limit and is read every minute, it keeps its entries. It may lose them if it
-	// recently needed more than that, or if the small caches together hold over half of the limit.
+	// A busy cache does not normally crowd out [a small one], such as a cache of settings.
 	//
-	// When you size a process, expect its caches to fill up. Leave a margin, because the processes'
-	// shares of the keys differ by about 5%. The limit does not cover the buffers of connections, or
-	// the node's bookkeeping about the cluster. That bookkeeping includes up to 15 MiB for the tables
-	// that assign keys to processes, and up to 40 MiB for the records of recent Sets and removals.
-	// Without GOMEMLIMIT, a process can take more than 3 times MaxBytes during a deploy.
+	// The process needs [memory outside this limit]. Without GOMEMLIMIT, it can take more than 3
+	// times MaxBytes during a deploy.
 	//
 	// [how much of a container's memory]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
+	// [a small one]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-6
+	// [memory outside this limit]: https://github.com/peercache/peercache/blob/main/docs/memory.md#memory-outside-maxbytes
 	MaxBytes int64
 
 	// Gossip is the host:port at which the node listens for gossip, the protocol by which processes
@@ -198,8 +185,8 @@ type NodeOptions struct {
 	// cache or a tight CPU limit: see the benchmarks for [how long a leave takes]. NewNode rejects
 	// a negative duration. Default 15 seconds.
 	//
-	// Your platform might kill the process sooner. By default, Docker Compose gives a process only
-	// 10 seconds to stop. Nomad and Fly.io give it only 5, according to their documentation.
+	// Your platform might kill the process sooner, as Docker Compose does after 10 seconds by
+	// default.
 	//
 	// [how long a leave takes]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#how-long-a-leave-takes
 	LeaveTimeout time.Duration
@@ -214,10 +201,8 @@ type NodeOptions struct {
 	// that does not, or that uses HTTP/2, has the same effect as
 	// [a proxy that refuses the upgrade].
 	//
-	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise it can
-	// keep reusing a connection on which a restarting proxy answers in place of the peer, for example
-	// with status 404. Writes then fail permanently, whereas nodes without a custom Transport normally
-	// recover within seconds. DisableKeepAlives does not close upgraded connections.
+	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise Sets
+	// and removals can fail permanently after a proxy restarts.
 	//
 	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
 	Transport http.RoundTripper
@@ -238,9 +223,8 @@ type NodeOptions struct {
 	// the mistake is fixed.
 	//
 	// The errors that Get returns are logged at level Debug at most, so log them yourself. The
-	// exceptions are panics in loaders, and faults that someone has to fix, such as a peer with a
-	// different secret or codec. Each kind of fault is logged once a minute, and each cache logs
-	// the stack of a panic at most once a minute.
+	// exceptions are panics in loaders, and faults such as a peer with a different secret or codec,
+	// which are logged at most once a minute.
 	Logger *slog.Logger
 }
 

@@ -20,7 +20,8 @@ import (
 )
 
 // Options configures a cache. A nil *Options selects all the defaults, and a field that is left
-// zero selects that field's default. [New] copies the struct.
+// zero selects that field's default. So does a negative duration, except in CopyTTL. [New] copies
+// the struct.
 //
 // Most services set only Node, NotFound, NotFoundTTL and HideContext. To find the option for a
 // particular need, see [the list of options] in the manual.
@@ -30,9 +31,7 @@ import (
 // to the entries that it holds. When you deploy a new option, do not rely on it until every process
 // has it.
 //
-// The comments below use three terms. The origin is the database or API that the loader reads. A
-// key's owner is the process that loads and stores the key for the cluster. A removal is a call of
-// Remove, RemovePrefix or Clear.
+// In the comments of the fields, a removal is a call of Remove, RemovePrefix or Clear.
 //
 // [the list of options]: https://github.com/peercache/peercache/blob/main/docs/options.md
 type Options struct {
@@ -44,18 +43,12 @@ type Options struct {
 	// VerifyEvery is set.
 	Node *Node
 
-	// Client lets [a job] or command that shares code with the service remove keys from the service's
-	// cache, as examples/postgres/shop/job.go does. Set it in place of Node; New panics if both are
-	// set. Default nil.
+	// Client lets [a job] or command that shares code with the service remove keys from the
+	// service's cache. Set it in place of Node; New panics if both are set. Default nil.
 	//
 	// With a Client, the cache's Remove, RemovePrefix and Clear reach the service's cache of the
 	// same name, and return the errors of [Client.Remove]. If the context ends during a removal,
-	// the removal fails and may never be sent. If the context has already ended before the call,
-	// the removal is still sent and awaited, which takes some seconds if the cluster is
-	// unreachable.
-	//
-	// A job that calls Remove in a loop should stop at the first error other than a [*PartialError].
-	// Otherwise an unreachable cluster costs it some seconds for every call.
+	// the removal fails and may never be sent.
 	//
 	// The removals of other processes do not reach this cache, so it stores nothing, regardless of
 	// MaxBytes and Resize. Each Get, GetMany and GetOrLoad runs its own load, within the limits on
@@ -69,56 +62,33 @@ type Options struct {
 	Client *Client
 
 	// MaxBytes limits the memory that this cache uses in this process. Default 64 MiB, or only the
-	// node's limit if [NodeOptions].MaxBytes is set. The process needs more memory than this limit.
-	// See the manual for [what an entry counts] and [how much memory the process needs].
+	// node's limit if [NodeOptions].MaxBytes is set. The process needs more memory than this limit,
+	// and logs a warning if its caches could outgrow its container. See the manual for
+	// [what an entry counts] and [how much memory the process needs].
 	//
 	// Cached errors and "not found" answers are entries too, and count against the limit.
 	//
 	// If MaxBytes is negative, the cache stores nothing. That alone does not [switch a cache off],
 	// because each read still goes to the key's owner and shares the owner's loads.
 	//
-	// If you plan to call [Cache.Resize], create the cache with the largest limit that it will have.
-	// The first limit sets the number of shards into which the cache is divided. If the cache grows
-	// far beyond that limit, each shard becomes so large that it can pause Gets for some milliseconds.
+	// If you plan to call [Cache.Resize], create the cache with the largest limit that it will
+	// have. A cache that grows far beyond its first limit can pause Gets for some milliseconds.
 	//
-	// The cache measures each value itself, but does not count the following memory:
+	// The cache measures each value itself, but [can underestimate it]. In particular, it does not
+	// count the rest of a larger allocation that a pointer or substring in the value keeps alive,
+	// or what a value builds later, as under a [sync.Once].
 	//
-	//   - the rest of a larger allocation that a pointer or substring in the value keeps alive. A
-	//     cache with a node or CloneValues normally avoids that, because serializing copies the
-	//     value. But no cache copies a plain string that is passed to Set, or a [ByteView].
-	//   - the unexported fields of a struct that has a mutex
-	//   - fields that UnmarshalJSON restored, if the type has no Marshal method
-	//   - in a cache without a node, fields that would not be serialized, and the space that deleted
-	//     entries still take in a map
-	//   - some bookkeeping that stays allocated after Resize lowers the limit, or after large
-	//     entries replace many small ones
-	//   - part of the cached error of a batch. Each key is charged a share of the error, but all of
-	//     it stays in memory until the last of those keys is gone.
-	//
-	// A running Set holds its value outside this limit, and so does a Get that waits for a reload
-	// (see StaleWait). Nothing limits the total size of those values.
-	//
-	// An entry can hold its value both serialized and as a Go value, which makes Gets faster. Its
-	// strings normally count only once, because they point into the serialized bytes. If a very
-	// large entry has no room for both forms, every Get has to deserialize the value.
-	//
-	// However high MaxBytes is, a value is not cached if it exceeds 16 MiB when serialized. A cache
-	// with neither a node nor CloneValues does not serialize values, and applies that limit to the
-	// total length of a value's strings and byte slices. Peers cannot fetch such a value, so each
-	// process that needs it loads it itself, within its own limits on loads.
-	//
-	// Garbage collection is cheap in a process that holds little besides files of package blob, or
-	// [ByteView] values of 64 KiB or more. There, GOMEMLIMIT can be as low as 1.5 times MaxBytes
-	// plus the process's other heap. Keep it within 90% of the container's memory. This does not
-	// hold for []byte values, which the cache copies, or if the heap has many small objects.
+	// However high MaxBytes is, a value is not cached if it [exceeds 16 MiB].
 	//
 	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#add-an-off-switch
 	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/memory.md#the-size-of-an-entry
 	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
+	// [can underestimate it]: https://github.com/peercache/peercache/blob/main/docs/memory.md#when-the-cache-underestimates-a-values-size
+	// [exceeds 16 MiB]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
 	MaxBytes int64
 
 	// MaxTTL is the longest TTL that any entry can have. Raise it if values should live longer than
-	// an hour. Default 1 hour; a negative value means the same.
+	// an hour. Default 1 hour.
 	//
 	// If a loader or Set gives a longer TTL, the cache shortens it to MaxTTL and logs one warning.
 	// StaleFor comes on top of MaxTTL.
@@ -134,22 +104,18 @@ type Options struct {
 	// Each element is a sentinel error or an [ErrorType], and need not be listed in Errors too. The
 	// cache treats it like ErrNotFound, even if it is wrapped. However, in every process, Get and
 	// Lookup return the listed error itself or, for an ErrorType, the loader's error of that type.
-	// The error can therefore be compared with ==, and does not match ErrNotFound. The only
-	// exception is a loader's error that also wraps an element of Errors, for which Get and Lookup
-	// return an error that wraps both.
+	// The error can therefore be compared with ==, and does not match ErrNotFound. If the loader's
+	// error also wraps an element of Errors, they return an error that wraps both. GetMany silently
+	// leaves out the keys whose error is in NotFound.
 	//
 	// A joined error means "not found" if any of its parts does, except in a [BatchLoader]. If a
 	// loader reads two sources, and one is down while the other lacks the row, return only the
 	// failure.
-	//
-	// During the deploy that adds an error to NotFound, the old processes still treat that error as
-	// a failure. A new process recognizes it in their answers only if they list it in Errors, or if
-	// it is one of the errors that always count as listed there.
 	NotFound []error
 
 	// NotFoundTTL is how long the cache remembers that a key has no value (negative caching). Set
 	// it so that requests for missing keys do not all reach the origin. Default 0: "not found" is
-	// not cached. A negative value means the same.
+	// not cached.
 	//
 	// If a [Loader] or a [Cache.GetOrLoad] function returns a nonzero TTL together with
 	// "not found", that TTL overrides NotFoundTTL. For example, "return u, time.Hour, err" caches a
@@ -158,11 +124,7 @@ type Options struct {
 
 	// HideContext keeps the loader from seeing the values in a caller's context. Set it if your
 	// database code takes a transaction from the context. Default false: a Get inside a transaction
-	// can cache uncommitted rows for the whole cluster. To point this out, the cache logs one
-	// warning if a loader reads a context value that has the methods Commit and Rollback.
-	//
-	// The option is also useful in unit tests, where it reveals a loader that depends on its
-	// caller's context values.
+	// can cache uncommitted rows for the whole cluster.
 	//
 	// Tracing, [Changed] and nested Gets still work with HideContext. For the functions passed to
 	// [Cache.GetOrLoad], see the rules there.
@@ -170,19 +132,12 @@ type Options struct {
 
 	// ErrorTTL is how long the cache remembers that a load failed or reached LoadTimeout. Set it to
 	// protect an origin that is down from a stream of retries; a second is enough. Default 0: every
-	// Get after a failure calls the loader again. A negative value means the same.
+	// Get after a failure calls the loader again.
 	//
 	// While an error is cached, the key's owner returns it to the callers in all processes. However,
 	// an owner [whose loads keep failing] may ask its peers to load the key instead. Set and all
 	// removals drop a cached error. The error of a failed batch is cached for all its keys, even if
 	// a single malformed key caused it.
-	//
-	// When an outage of the origin begins, the loads of a cache with few keys can double at first,
-	// despite ErrorTTL, because owners ask their peers to load the failing keys.
-	//
-	// With or without ErrorTTL, a key that fails just before a successful load is taken to be a bad
-	// key. For about a minute, its failures do not count as a sign that the owner's loader is
-	// broken. In a cache with an ErrorTTL, the owner also keeps loading such a key itself.
 	//
 	// ErrOverloaded and panics are never cached. ErrorTTL does not apply to a key that has a stale
 	// value (see StaleFor), because callers get that value instead.
@@ -200,29 +155,17 @@ type Options struct {
 	// sql.ErrNoRows, fs.ErrNotExist, fs.ErrPermission, errors.ErrUnsupported, context.Canceled and
 	// context.DeadlineExceeded.
 	//
-	// errors.Is can find even an unlisted sentinel in an error from another process, by comparing
-	// its type and text. But then any other error with that type and text matches too, even
-	// errors.New(err.Error()). List the sentinel to make the match exact. If an error wraps more
-	// than 32 unlisted errors, other processes find only the innermost 32.
+	// errors.Is can normally find even an unlisted sentinel in an error from another process, by
+	// comparing its type and text. But then any other error with that type and text matches too.
+	// List the sentinel to make the match exact.
 	//
 	// Unless it means "not found", a listed error still counts as a failed load. It reaches other
 	// processes inside a [*PeerError], whose text contains the key and a peer's URL. If an error is
-	// a valid answer, such as "invalid argument", list it in NotFound instead. GetMany then leaves
-	// its key out, without an error.
-	//
-	// Some errors mean that a key has no value, but must not be overlooked by callers of GetMany.
-	// Make such an error wrap ErrNotFound, and list it in Errors:
-	//
-	//	var ErrSuspended = fmt.Errorf("tenant suspended: %w", peercache.ErrNotFound)
-	//
-	// The cache then treats it as "not found", but GetMany reports it along with the other keys'
-	// values. Callers must test for this error before they test for ErrNotFound, because it matches
-	// both.
+	// a valid answer, such as "invalid argument", [list it in NotFound] instead.
 	//
 	// New panics if two sentinels in Errors and NotFound have the same text.
 	//
-	// If a cached error or "not found" answer refers to a map, a function or a lock, callers get it
-	// as if it came from another process, even in a cache without a node.
+	// [list it in NotFound]: https://github.com/peercache/peercache/blob/main/docs/errors.md#notfound-or-errors
 	Errors []error
 
 	// ShareErrors gives the error of a [Cache.GetOrLoad] function to all callers that wait for that
@@ -248,34 +191,18 @@ type Options struct {
 	// only if you need a hard limit on that time. Default 0: a copy normally lives as long as the
 	// owner's entry. A negative CopyTTL turns copies off.
 	//
-	// A copy can be evicted earlier if the cache is short of memory. If CopyTTL is 0, existing copies
-	// also expire within 10 seconds when any process joins, leaves or fails. The same happens if a
-	// peer does not answer, because this process then cannot confirm that it has received every
-	// Remove.
-	//
-	// If the origin changes without a Remove, the owner may load the new value while copies still
-	// hold the old one. If CopyTTL is 0, a background check keeps a constantly read copy from
-	// lagging behind the owner by more than 13 seconds. A rarely read copy can lag for longer,
-	// because only a Get starts the check. The old copy is then served for at most 8 more seconds.
-	// A large copy can lag beyond these limits, because the check compares only the length and the
-	// first 64 KiB.
-	//
-	// CopyTTL also limits how long a process keeps a value that it had to load itself because no
-	// owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is negative.
-	// However, the process that is next in line to own the key keeps such a value for its whole TTL.
-	// In a cluster of two, that is always the process that loads it.
+	// CopyTTL also limits how long a process normally keeps a value that it had to load itself
+	// because no owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is
+	// negative.
 	//
 	// CopyTTL does not apply to the entries that a process holds as a replica (see Replicas).
-	//
-	// If the last process of a cluster keeps running after [Node.Leave], it caches values for at
-	// most CopyTTL, or for 10 seconds if CopyTTL is 0.
 	//
 	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/copies.md#local-copies
 	CopyTTL time.Duration
 
 	// StaleFor is how long the cache may keep serving a value after it expires. Set it so that
 	// callers do not wait for reloads, and so that the service keeps working while its origin is
-	// down. Default 0: expired values are never served. A negative value means the same.
+	// down. Default 0: expired values are never served.
 	//
 	// During this time, Get returns the expired (stale) value at once, and the key's owner reloads
 	// it in the background (stale-while-revalidate). A key that is read less than once per TTL
@@ -284,28 +211,16 @@ type Options struct {
 	//
 	// A reload that fails or panics is retried. No caller gets its error, which is logged at most
 	// once a minute. Even a 403 from the origin counts as a failed reload, so an old value outlasts
-	// a revoked permission unless that error is listed in NotFound. If reloads fail or are slow, a
-	// process may see the reloaded value or "not found" up to two seconds late.
-	//
-	// If loads have to queue (see MaxLoads), background reloads give way to loads that callers are
-	// waiting for. The reloads still get some turns, so they always make progress.
-	//
-	// The pauses between retries grow from 100 ms to 5 seconds. A process that fetches a stale value
-	// from the key's owner keeps its local copy for at most a second.
+	// a revoked permission unless that error is listed in NotFound.
 	//
 	// StaleFor also turns on refresh-ahead: an entry that is read twice in the last tenth of its
-	// TTL is reloaded before it expires. That does not happen if the value:
-	//
-	//   - was stored by Set, or was loaded by another process
-	//   - has a TTL of 100 ms or less
-	//   - took over a tenth of its TTL to load, so that a reload would finish too late
-	//   - is read only from its replicas, so that the owner sees no requests for it
+	// TTL is normally reloaded before it expires.
 	StaleFor time.Duration
 
 	// StaleWait is how long a Get waits for the reload of an expired value. With it, StaleFor
-	// serves the old value mainly when the origin fails or is slow (stale-if-error). Set it to a
-	// few times the usual duration of a load, as [the guide] shows. It has no effect without
-	// StaleFor. Default 0: no Get waits. A negative value means the same.
+	// serves the old value mainly when the origin fails or is slow (stale-if-error). Set it in all
+	// processes, to a few times the usual duration of a load, as [the guide] shows. It has no
+	// effect without StaleFor. Default 0: no Get waits.
 	//
 	// A waiting Get returns the reloaded value or "not found". It returns the expired value if the
 	// reload fails, or is still running StaleWait after the reload began. If the key was removed in
@@ -314,76 +229,52 @@ type Options struct {
 	//
 	// A Get's deadline must allow more than 50 ms plus twice the duration of a load. Otherwise the
 	// Get returns the expired value even if the origin is healthy. If a request makes several Gets,
-	// their waits add up, and can use all of the request's time except the last 50 ms. To keep more
-	// time for other work, give the Gets a shorter deadline than the request's.
-	//
-	// Concurrent Gets can share one request to the key's owner. If one of them has a short deadline,
-	// the others can then get the expired value too, even though they could have waited longer.
+	// their waits add up, and can use all of the request's time except the last 50 ms, so give the
+	// Gets a shorter deadline.
 	//
 	// After a failed or slow reload, Gets may return expired values at once for about half a
-	// minute. In a busy service, an outage therefore delays only the first few Gets.
+	// minute.
 	//
-	// A Get returns the expired value without waiting if the key's owner or replica lacks the
-	// option, or has a different Version.
-	//
-	// If caches read each other, set the option along the whole chain. Suppose that cache A's
-	// loader reads cache B, and B's loader reads a cache with StaleWait. B passes the caller's
-	// deadline on only if it has StaleWait too. A Get inside a loader does not wait if that could
-	// deadlock, as when a batch of employees looks up their managers in the same cache.
-	//
-	// Waiting can make a Get fail where StaleFor alone would have returned the expired value. If
-	// the reload fails, and meanwhile the key was removed or its owner died without a replica, no
-	// expired value is left to return. A Get with a short deadline can also time out, for example
-	// if it shares another caller's load whose loader is waiting for a reload.
-	//
-	// A Get that waits counts as a miss and not in [Stats].StaleHits, even if it returns the
-	// expired value. If a failing key is read less than twice a minute, all its Gets may wait, so
-	// an alert on StaleHits, such as PeercacheServesStale, may not fire.
+	// Waiting can make a Get fail where StaleFor alone would have returned the expired value, for
+	// example if the key is removed meanwhile and the reload fails.
 	//
 	// [the guide]: https://github.com/peercache/peercache/blob/main/docs/stale.md#wait-for-the-reload
 	StaleWait time.Duration
 
 	// Version lets a deploy drop the cached values. Change it when you correct the loader, when you
-	// change what the values mean, or for [a change of the type] that the cache cannot detect.
-	// Default "". Do not rename the cache instead, because the Removes of the old processes would
-	// miss the new cache.
+	// change what the values mean, or for [a change of the type] that the cache cannot detect, such
+	// as renumbering an enum in a key. Default "". Do not rename the cache instead, because the
+	// Removes of the old processes would miss the new cache.
 	//
 	// Processes with different Versions share no values, "not found" answers or errors, so each
 	// version loads a key once. A Set or removal still drops the key in all versions.
-	//
-	// If a deploy keeps the Version, [the loader of either release] may answer any process during
-	// that deploy, and the values that it loads outlast the deploy.
 	//
 	// Choose a string that was not used before. The cluster keeps the values of a Version for a
 	// minute or two after its last process is gone, so a rollback can bring them back. Values that
 	// were removed in the meantime stay removed.
 	//
 	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
-	// [the loader of either release]: https://github.com/peercache/peercache/blob/main/docs/deploys.md#two-releases-share-their-loaders
 	Version string
 
 	// OriginLag is how long the origin may still return the old value after a change, as a
 	// database's read replica can. If the loader reads from such a replica, set OriginLag in all
 	// processes to the longest replication lag that you expect. Default 0: the origin does not lag.
-	// A negative value means the same. New panics if OriginLag is over a minute.
+	// New panics if OriginLag is over a minute.
 	//
 	// A value that is loaded within OriginLag after a Set or Remove is cached only until that
 	// period is over, and is never served stale. Each change therefore costs one extra load. See
 	// also [Changed], and [promise 11] of the guarantees.
 	//
-	// A cache can track about 250,000 keys and 4,000 prefixes that changed within one OriginLag, or
-	// fewer if the node has many such caches. Beyond that, it remembers only when the oldest changes
-	// happened, and assumes that every key changed throughout that time. Suppose that OriginLag is
-	// 10 seconds, and those changes arrived from 12:00:00 to 12:00:02. The cache then keeps nothing
-	// that it loads from 12:00:10 to 12:00:12, because any key's lag may end at any of those moments.
+	// A cache can track [about 250,000 keys] that changed within one OriginLag. Beyond that, it may
+	// stop caching for a short time.
 	//
 	// [promise 11]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-11
+	// [about 250,000 keys]: https://github.com/peercache/peercache/blob/main/docs/limits.md#too-many-changes-while-a-read-replica-lags
 	OriginLag time.Duration
 
 	// PartitionTTL limits how long a removed value can be served during a network partition, in
 	// which Removes don't reach the other side. Set it in all processes, for values such as
-	// permissions. Default 0: values keep their TTL. A negative value means the same. It has no
-	// effect without a Node.
+	// permissions. Default 0: values keep their TTL. It has no effect without a Node.
 	//
 	// When a peer goes missing, each process empties the cache. While one is missing, new entries
 	// expire within PartitionTTL, and are never served stale, so a Get fails if its load fails. See
@@ -397,18 +288,17 @@ type Options struct {
 	PartitionTTL time.Duration
 
 	// VerifyEvery turns on a background check that finds, in production, writes that were not
-	// followed by a Remove. A second is a good interval. Default 0: the check is off. A negative
-	// value means the same. In a cache without a loader, VerifyEvery compares nothing with the
-	// origin, so it cannot find a missing Remove.
+	// followed by a Remove. A second is a good interval. Default 0: the check is off. In a cache
+	// without a loader, VerifyEvery compares nothing with the origin, so it cannot find a missing
+	// Remove.
 	//
 	// At this interval, the process reloads one key that it owns, and compares the result with the
 	// cached value. It [counts the result] in [Stats].Verified, Mismatches and Unstable, and logs a
 	// warning that names the differing field, at most once a minute. It does not correct the old
 	// values that it finds.
 	//
-	// With a node, VerifyEvery compares the serialized value, so only [Cache.Verify] notices that a
-	// caller has modified a value. No mismatch is counted while a member of the cluster does not
-	// respond, or for ten minutes after a member crashed or was dropped.
+	// No mismatch is counted while a member of the cluster does not respond, or for ten minutes
+	// after a member crashed or was dropped.
 	//
 	// A cache that has VerifyEvery and no node needs a call of [Cache.Close].
 	//
@@ -423,39 +313,22 @@ type Options struct {
 	// its own MaxBytes. It answers if the owner has failed or [is slow]. See also
 	// [NodeOptions].Zone, and the measurements of [the loads after a crash].
 	//
-	// Replicas that do not fit into memory lower the hit ratio. In simulations, it fell by up to 7
-	// percentage points in caches with a loader, and by 17 in a cache filled with Set. Choose
-	// MaxBytes so that the entries in use, counted 1 + Replicas times, take at most two thirds of
-	// the cluster's memory.
-	//
-	// Once a cache is full, it keeps replicas only for popular entries, which other processes keep
-	// requesting. If those entries and their replicas fit into two thirds of the memory, a crash loses
-	// only a few percent of the popular entries that the crashed process owned. If several caches
-	// compete for NodeOptions.MaxBytes, however, it sometimes loses nearly half.
-	//
-	// If a cache with replicas is over three-quarters full, wait two seconds after a new process
-	// joins before you stop an old one. Otherwise the deploy can lose a few percent of the entries.
-	//
-	// If a replica pauses for 300 ms or falls far behind, the owner sends it entries again. If the
-	// cache was filling quickly, that can be nearly every entry, and the traffic can last minutes.
+	// Replicas that do not fit into memory lower the hit ratio, and a full cache keeps replicas
+	// only for popular entries. Choose MaxBytes so that the entries in use, counted 1 + Replicas
+	// times, take at most [two thirds of the cluster's memory].
 	//
 	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
 	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
+	// [two thirds of the cluster's memory]: https://github.com/peercache/peercache/blob/main/docs/deploys.md#replicas-in-a-full-cache
 	Replicas int
 
 	// MaxLoads limits how many calls of this cache's loader run concurrently in this process.
-	// Further loads wait in [a queue]. Set it to what the origin can handle from one process.
-	// Default 256. A negative number means no limit. To share a limit among caches, see [Limiter].
-	//
-	// The queue holds 65,536 keys. A long key counts once for each KiB of its length, rounded up,
-	// and one GetMany counts as at most 16,384 keys. When the queue is full, the cache makes room by
-	// refusing loads that are already waiting, normally the oldest. Their callers get ErrOverloaded.
+	// Further loads wait in [a queue], and get ErrOverloaded if it is full or they wait too long.
+	// Set it to what the origin can handle from one process. Default 256. A negative number means
+	// no limit. To share a limit among caches, see [Limiter].
 	//
 	// The values of running loads do not count against MaxBytes, so choose a small limit if values
 	// are 100 KiB or larger.
-	//
-	// If loaders call Get (see [Loader]), at most MaxLoads loaders are in progress at each level of
-	// nesting, whether they are working or waiting.
 	//
 	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
 	MaxLoads int
@@ -474,9 +347,9 @@ type Options struct {
 	MaxBatch int
 
 	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower
-	// it to give up sooner on an origin that hangs. Default 10 seconds; a negative value means the
-	// same. Keep it far above the duration of a healthy load: if the whole origin gets slower than
-	// LoadTimeout, no load succeeds, and the cache never fills.
+	// it to give up sooner on an origin that hangs. Default 10 seconds. Keep it far above the
+	// duration of a healthy load: if the whole origin gets slower than LoadTimeout, no load
+	// succeeds, and the cache never fills.
 	//
 	// After LoadTimeout, the waiting callers get an error that matches context.DeadlineExceeded,
 	// even if the loader ignores its context. Such a loader keeps counting against MaxLoads and
@@ -486,14 +359,13 @@ type Options struct {
 	// may be incomplete. If the loader should return a fallback when a query is slow, give that
 	// query its own, shorter timeout.
 	//
-	// There is one exception. If a [BatchLoader] runs until LoadTimeout and reports a failed key,
-	// its other values are cached. If a key's error is a context or socket timeout, the loader has
-	// evidently noticed the timeout, and the values can keep their TTL. Otherwise they may be
-	// incomplete, and expire within five seconds.
+	// There is one exception: if a [BatchLoader] runs until LoadTimeout and reports a failed key,
+	// its other values are cached, for at most five seconds unless a key's error is a context or
+	// socket timeout.
 	//
-	// If one process's loads are slow, misses of the keys that it owns time out in all processes.
-	// With a LoadTimeout near your callers' deadline, the slow process counts as
-	// [a process whose loads fail] instead, and its peers load those keys.
+	// If one process's loads are slow, misses of its keys time out in all processes, unless
+	// LoadTimeout is near your callers' deadline: it then counts as [a process whose loads fail],
+	// and its peers load those keys.
 	//
 	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
 	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
@@ -510,7 +382,7 @@ type Options struct {
 	//
 	// The function should return within milliseconds. Gets do not wait for it, but the Set or
 	// Remove does, and returns a [*PartialError] if the function takes too long in any other
-	// process. In a cache with OnInvalidate, Sets and removals are [never batched].
+	// process.
 	//
 	// The function may read from any cache, and gets the new values of the keys that it was called
 	// with. If it removes keys from another cache, it should pass a context that has already ended.
@@ -519,8 +391,6 @@ type Options struct {
 	// Unlike the cache's own entries, your maps may be stale while the process is paused or cut off
 	// from its peers, for a second after that, and after Leave. They may also be stale when the
 	// process starts, until its peers have heard of it and can reach it.
-	//
-	// [never batched]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#write-rate
 	OnInvalidate func(Invalidation)
 
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the

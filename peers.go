@@ -26,14 +26,20 @@ type Peer struct {
 // instead of [Node.Join] if your platform or a service registry knows all processes. Call it again
 // whenever the list changes. All processes should get the same list.
 //
+// SetPeers does not wait for the peers. If the node's own host name cannot be resolved yet, it
+// waits for that as Join does. It returns an error in the following cases, and the last valid list
+// stays in use:
+//
+//   - The list is empty, as it may be after a failed lookup, or lacks this process.
+//   - A peer is malformed, or is listed twice.
+//   - [NodeOptions].Serve is set, and the node cannot listen at its URL.
+//   - The node has none of Secret, TLS and Insecure, even on loopback.
+//   - Join or Leave was called before.
+//
 // Keep the list [up to date], because [a dead process on the list] makes Removes fail. Stop a
 // process's traffic before you take it off the list, because [an unlisted process] may serve
-// removed values.
-//
-// If a process keeps running after you take it off the others' lists, keep calling its SetPeers,
-// with the current members and the process itself. A Remove that reaches it also waits for every
-// process on its list. If one of those hangs or has vanished, Removes fail until the unlisted
-// process stops or gets a new list.
+// removed values. If it keeps running, keep calling its SetPeers, with the current members and the
+// process itself.
 //
 // Two setups need Join instead:
 //
@@ -42,45 +48,16 @@ type Peer struct {
 //   - The processes are behind a proxy or a sidecar, where even a graceful stop can make Removes
 //     fail. Take the seeds for Join from your registry.
 //
-// If the node's own host name cannot be resolved yet, SetPeers waits for it as Join does. It does
-// not wait for the node's first sync, in which the node catches up on its peers' recent Sets and
-// Removes. That takes a few round trips. Instead, a [Cache.Set] of a key that this process owns
-// waits for the sync, usually for a second at most. Such a Set can therefore miss a deadline of
-// only a few round trips, even if it was called in another process.
+// Pass the full list in the first call, or values that you set in the meantime may be dropped. Just
+// [after that call], Gets and Sets may wait while the node catches up on recent Sets and Removes.
 //
-// Gets also wait for the first sync, for up to 0.2 seconds. If the sync is slow, a Set of a key that
-// this process owns may store nothing. If the first list names only this process, the sync happens
-// when a later list adds peers, and may drop values that were set in the meantime.
-//
-// Until its peers list it, a new process receives their Removes only once it has reached one of them.
-// That holds even if it has the URL of a former member.
-//
-// If no peer can reach this process, it logs a warning within 15 seconds.
-//
-// If all peers of this process are killed, it may consider itself [cut off] for as long as its list
-// names them, and its Removes fail for that long. It may stay cut off even after you take them off
-// the list, if their URLs neither answer nor refuse connections.
-//
-// SetPeers returns an error in the following cases, and the last valid list stays in use:
-//
-//   - The list is empty, as it may be after a failed lookup.
-//   - A peer is malformed, or is listed twice.
-//   - This process is not in the list. With such a list, it would refuse the requests of the other
-//     processes.
-//   - [NodeOptions].Serve is set, and the node cannot listen at its URL.
-//   - The node has none of Secret, TLS and Insecure. This is an error even on loopback, because
-//     without gossip the node has no other way to tell its peers from unauthenticated clients.
-//   - Join or Leave was called before.
-//
-// Moving a cluster [from SetPeers to gossip] takes three deploys. If the cluster uses neither
-// Secret nor TLS, expect Removes to fail during the deploy that switches to [Node.Run], because the
-// new processes reject requests from the old ones.
+// Moving a cluster [from SetPeers to gossip] takes three deploys.
 //
 // [up to date]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md
 // [a dead process on the list]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md#when-a-process-is-dead-or-unreachable
-// [cut off]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
 // [from SetPeers to gossip]: https://github.com/peercache/peercache/blob/main/docs/platforms.md#from-setpeers-to-gossip
 // [an unlisted process]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md#when-an-unlisted-process-still-has-traffic
+// [after that call]: https://github.com/peercache/peercache/blob/main/docs/setpeers.md#when-a-process-starts
 func (n *Node) SetPeers(peers ...Peer) error {
 	members := make([]membership.Member, 0, len(peers))
 	seen := make(map[string]bool, len(peers))
@@ -113,10 +90,9 @@ func (n *Node) SetPeers(peers ...Peer) error {
 // leaving. A process that uses [Node.SetPeers] sends this goodbye during [Node.Leave], once it has
 // handed off its entries and no longer serves from memory.
 //
-// HasJustLeft is meant for code that feeds SetPeers from a service registry. If many peers vanish
-// from the registry at once, the registry may have lost its state, so such code may keep them on
-// its list for a while. HasJustLeft tells it which of them it can drop at once, so that no Removes
-// fail during a blue/green deploy.
+// HasJustLeft is meant for code that feeds SetPeers from a service registry. Such code may keep
+// peers on its list for a while if many vanish from the registry at once. HasJustLeft tells it
+// which of them it can drop without delay.
 //
 // Drop a peer only if it is also missing from the registry. A new process may already be serving at
 // the same URL, and HasJustLeft turns false only when that process connects to this one, or is

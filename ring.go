@@ -14,26 +14,21 @@ package peercache
 // that it can reach this process at its URL. That normally takes milliseconds.
 //
 // A process that has found no other process may wait for its seeds, the addresses given to Join, in
-// case a cluster exists that it cannot reach yet. It logs that it is waiting, and logs a warning if
-// it becomes ready alone. Leave ends the wait at once. The process waits in two cases:
+// case a cluster exists that it cannot reach yet. It logs a warning if it becomes ready alone.
+// Leave ends the wait at once. The process waits in two cases:
 //
 //   - No seed answers, and some seeds time out. The channel stays open until a seed answers, for 10
 //     seconds at most. Seeds that refuse the connection cause no wait. Outside Kubernetes, neither
 //     do names that do not exist.
-//   - The process runs in a Kubernetes pod (KUBERNETES_SERVICE_HOST is set) and has a DNS name among
-//     its seeds, but no seed resolves to the pod's own IP address. The name server may be repeating
-//     an old answer, so the channel stays open until the process meets another one or a seed
-//     resolves to its address. That takes 2 minutes at most, or 5 minutes if the name server
-//     fails. A process that gossips on 127.0.0.1 or ::1, as in a test, does not wait.
+//   - The process runs in a Kubernetes pod (KUBERNETES_SERVICE_HOST is set) and has a DNS name
+//     among its seeds, but no seed resolves to the pod's own IP address. The channel stays open
+//     until the process meets another one or a seed resolves to its address. That takes 2 minutes
+//     at most, or 5 minutes if the name server fails. A process that gossips on 127.0.0.1 or ::1,
+//     as in a test, does not wait.
 //
-// Becoming ready also takes longer in these cases:
-//
-//   - The cluster is large, or some members do not respond, as described at [Node.Join].
-//   - The member that checks the URL does not find this process there. A firewall, your
-//     authentication middleware or a mismatch of TLS authorities can cause that. The process owns
-//     no keys until that is fixed, and logs once a minute what the member found instead. The status
-//     page and the alert PeercacheProcessCannotJoin also report the problem. If it lasted over a
-//     second and a member hangs, the process needs up to 5 more seconds after the fix.
+// If the member that checks the URL does not find this process there, the process owns no keys
+// until that is fixed, and logs once a minute what the member found instead. A firewall, your
+// authentication middleware or a mismatch of TLS authorities can cause that.
 func (n *Node) Ready() <-chan struct{} { return n.core.Ready() }
 
 // Peers returns the active members of the cluster, sorted by URL. The list includes this process

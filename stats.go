@@ -15,9 +15,6 @@ import (
 // Stats holds the statistics of one cache in this process, since the cache was created. Counters
 // never decrease. The fields are read one after the other, so they are not an atomic snapshot.
 //
-// In a cluster, each key has an owner: the process that loads its value from the origin, such as
-// your database. Other processes fetch the value from the owner, and may keep a local copy.
-//
 // Three ratios are the most useful:
 //
 //   - Hits / Gets is the share of Gets that this process answered from its own memory.
@@ -25,9 +22,6 @@ import (
 //     ratio of the whole cluster: the share of Gets that did not reach the origin. It is higher
 //     than Hits / Gets, because a peer often answers a miss from its memory.
 //   - LoadTime / LoadCalls is the mean duration of a loader call.
-//
-// If a cache has many entries but the cluster's hit ratio is low, most of its keys are probably
-// requested only once, and caching them does not help.
 //
 // StaleHits / Gets is not the share of Gets that returned an expired value, which can be many times
 // higher. A Get counts as a miss if it gets an expired value from a peer, or after waiting for a
@@ -103,10 +97,6 @@ type Stats struct {
 
 	// Superseded counts the loads and fetches whose result was not stored, because their key was
 	// set or removed while they ran.
-	//
-	// A loader can cause this itself, if it updates a column such as last_used_at and every update
-	// triggers a Remove. Leave such a column out of the cached value, so that its updates need no
-	// Remove.
 	Superseded int64
 
 	// LateInvalidations counts the keys dropped because a peer's request showed that this process
@@ -159,16 +149,10 @@ type Stats struct {
 	// is always 0 in a cache without a loader. See the manual for
 	// [how to tell a broken process from an outage].
 	//
-	// The time starts when [the rule for such a process] begins to apply, by which its peers load
-	// its keys. If fewer than five different keys have failed, the time is reported only once a
-	// peer has loaded one of them. It returns to 0 when a load succeeds, or when no load has failed
-	// for a minute.
-	//
-	// The time can also rise in a healthy process: during an outage of the origin, for up to a
-	// minute afterwards, and if five or more keys fail in all processes.
-	//
-	// A process that cannot load also logs "loads keep failing in this process" after 10 seconds,
-	// and then once a minute.
+	// The time starts when [the rule for such a process] begins to apply, and returns to 0 when a
+	// load succeeds, or when no load has failed for a minute. It can also rise in a healthy
+	// process: during an outage of the origin, for up to a minute afterwards, and if five or more
+	// keys fail in all processes.
 	//
 	// [the rule for such a process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	// [how to tell a broken process from an outage]: https://github.com/peercache/peercache/blob/main/docs/monitoring.md#one-process-cannot-load
@@ -328,18 +312,8 @@ type NodeStats struct {
 	// CutOff is how long this process has known that it is cut off from all its peers, or 0 if it
 	// is not cut off. See the guarantees for [what the process does] meanwhile.
 	//
-	// A process is cut off only if it has lost at least two peers. Peers that shut down gracefully
-	// do not count, so a service that you scale down to one process caches as usual. Nor does a peer
-	// count if it is known to have crashed, or if it had already been gone for ten minutes.
-	//
-	// While it is cut off, a process distrusts values and cached errors that are older than 10
-	// seconds, and any value that a loader computed from such a value. A cache without a loader
-	// reports those values as missing, but does not delete them. Once the process has caught up with
-	// one of the peers that it lost, it serves them again, unless they were removed in the meantime.
-	//
-	// If a new process joins during the cut-off, it takes over some keys. This process can hand
-	// over their distrusted values only after it has caught up. If that takes more than five seconds
-	// from the join, a cache without a loader can lose those values for good.
+	// A process is cut off only if it has lost at least two peers. A peer does not count if it shut
+	// down gracefully, is known to have crashed, or had already been gone for ten minutes.
 	//
 	// [what the process does]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-that-is-cut-off
 	CutOff time.Duration

@@ -29,12 +29,8 @@ type Type struct{ listed codec.Type }
 //     map[string]any;
 //   - json.Number, url.Values, *x509.Certificate, and RSA, ECDSA and Ed25519 keys.
 //
-// Any other unlisted type in an any arrives as encoding/json would decode it, and the cache logs
-// one warning for each such type. There are three exceptions:
-//
-//   - A number arrives as a json.Number if a float64 would change its digits.
-//   - A named map[string]any or []any, such as gin.H, arrives as the unnamed type.
-//   - A map entry is dropped, with a warning, if its key is an any that holds an unlisted struct.
+// Any other unlisted type in an any normally arrives as encoding/json would decode it, and the
+// cache logs one warning for each such type.
 //
 // If an interface with methods holds an unlisted type, the load or Set fails.
 func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
@@ -61,12 +57,9 @@ func TypeOf[T any]() Type { return Type{codec.TypeOf(reflect.TypeFor[T]())} }
 // pointer, unless T is a struct that contains a lock or another field from package sync or
 // sync/atomic. unmarshal may keep its argument.
 //
-// To find data that the functions lose, the cache compares a sample of values with their
-// deserialized copies, as it does for Marshal methods. For each type, it logs only the first field
-// that the functions change. The message has the field's path, which may include up to 24
-// characters of a map key, but never the field's content. In a struct that has a lock, the
-// comparison skips unexported fields, and fields that contain a pointer, map or interface, because
-// another goroutine may be changing them. Such fields can be lost without a message.
+// The cache compares a sample of values with their deserialized copies, and logs the first field
+// that the functions change. The message may include up to 24 characters of a map key, but never a
+// field's content. The check can miss fields of a struct that has a lock.
 //
 // The cache cannot detect that a deploy changes the format that the functions use. Change
 // [Options].Version in such a deploy.

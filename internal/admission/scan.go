@@ -10,7 +10,9 @@ import (
 
 // This file keeps the queues of waiting loads from growing without bound, and up to date. A timer
 // scans all queued batches periodically. It refuses those that have waited too long, and moves a
-// batch to another queue if its callers have changed.
+// batch to another queue if its callers have changed. In a rare case, a Get is refused without
+// having waited: its request reaches the key's owner just as the owner gives up on loading that
+// key.
 //
 // A batch is refused only for a wait that has actually happened, never for a predicted one. It is
 // refused if:

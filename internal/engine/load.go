@@ -25,6 +25,10 @@ import (
 
 // With StaleFor, an entry that is in demand is reloaded during the last 1/refreshAheadDivisor of
 // its TTL, before it expires. With a tenth, the origin gets at most a ninth more loads.
+//
+// There is no such reload if the value was stored by Set or loaded by another process, if its TTL
+// is 100 ms or less, if its load took over a tenth of its TTL, or if it is read only from its
+// replicas.
 const refreshAheadDivisor = 10
 
 // suspectTTL limits the TTL of a value that may come from a failed query: see [Loaded].IsSuspect.

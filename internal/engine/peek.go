@@ -134,6 +134,9 @@ func (n *namedStore) entryOfPeek(a *wire.Answer) store.Entry {
 // lookUp implements Lookup. It returns the entry of a key from local memory or, if this process has
 // only a copy or nothing, from the owner's memory. The entry may be stale. lookUp starts no load,
 // and stores nothing.
+//
+// A copy is not enough, because it does not record the entry's TTL. If lookUp falls back on a copy,
+// the TTL is the time until the copy expires or is next compared with the owner's entry.
 func (m *missPath) lookUp(ctx context.Context, key string) (e store.Entry, ok bool, err error) {
 	if err := wire.CheckKey(key); err != nil {
 		return e, false, err

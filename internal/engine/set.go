@@ -44,10 +44,13 @@ import (
 // Each of these errors is an [*invalidation.UnacknowledgedError]. When the context ends, the error
 // names all peers whose acknowledgement is still missing, which may include a healthy owner.
 //
-// While processes disagree about who owns a key, two concurrent Sets may reach different owners. The
-// invalidation of each then drops the value of the other. An owner cannot keep its value, because it
-// does not know whether that Set returned before the other one began. Nor can the caller store its
-// value again: a Set's invalidation looks like a Remove's, so a removed value could come back.
+// While processes disagree about who owns a key, two concurrent Sets may reach different owners.
+// The invalidation of each then drops the value of the other. An owner cannot keep its value,
+// because it does not know whether that Set returned before the other one began. Nor can the caller
+// store its value again: a Set's invalidation looks like a Remove's, so a removed value could come
+// back. The disagreement lasts until all processes know of a join, leave or failure. It can last 2
+// seconds longer in a process that is leaving, and 5 seconds longer in one that is short of CPU
+// time.
 
 // An owner that lacks invalidations, or has just started or resumed, refuses Sets with the status
 // BEHIND until it has synced with its peers. Moving on to the next owner would not help, because

@@ -37,6 +37,9 @@ import (
 //   - Five failed loads in a row stop it until the next failure is 30 seconds overdue, judging by
 //     the longest gap between two failures so far.
 //
+// A Get inside a loader does not wait if that could deadlock, as when a batch of employees looks up
+// their managers in the same cache.
+//
 // Apart from the wait itself, the option has these costs compared with StaleFor alone:
 //
 //   - During an outage, Gets still wait if their process has had no reload for 30 seconds. If only

@@ -262,8 +262,8 @@ func (p *Protocol) Stop() {
 // retries them for at most AckTimeout.
 //
 // A non-member's list of members may be out of date, and all of them may be gone. Publish therefore
-// does not wait for everyone on that list. It needs at least one acknowledgement, and then waits
-// for the members that the acknowledgements report.
+// does not wait for everyone on that list. Once a member has acknowledged, it waits only for the
+// members that the acknowledgements report. See acks.go for what happens if no member does.
 func (p *Protocol) BecomeNonMember(c Carrier) { p.nonMemberCarrier.Store(&c) }
 
 // BecomeMember undoes BecomeNonMember.

@@ -18,6 +18,9 @@ import (
 // the addresses at which other processes are expected to gossip. It exchanges member lists with
 // some of them, which makes it a member in state Joining. It becomes active, and so an owner of
 // keys, when a member has confirmed that it can connect to the process's URL (see joincheck.go).
+//
+// If a process joins while another is leaving, Join may take 2 seconds. Without a secret, the first
+// Sets and removals may then take up to a second.
 
 // Enter joins the cluster through the given seeds. It waits for up to three things:
 //

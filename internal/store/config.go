@@ -152,8 +152,12 @@ type Value struct {
 func (c *Config) copyTTL() time.Duration { return max(c.CopyTTL, 0) }
 
 // fallbackTTL returns how long to serve a value that this process loaded in place of the key's
-// owner. That is normally CopyTTL. A cache that keeps no copies still serves the value for a second.
-// Otherwise every Get would cause a load until the cluster has recovered.
+// owner. That is normally CopyTTL. A cache that keeps no copies still serves the value for a
+// second. Otherwise every Get would cause a load until the cluster has recovered.
+//
+// The process that is next in line to own the key keeps such a value for its whole TTL instead. In
+// a cluster of two, that is always the process that loads it. The last member of a cluster, if it
+// keeps running after Leave, caches values for at most CopyTTL.
 func (c *Config) fallbackTTL() time.Duration {
 	if c.CopyTTL < 0 {
 		return time.Second

@@ -373,6 +373,10 @@ func (l *changeList[T]) shed() {
 }
 
 // moveToOverflowLocked moves the oldest n changes to overflow.
+//
+// Every key then counts as changed throughout that time. Suppose that OriginLag is 10 seconds, and
+// those changes arrived from 12:00:00 to 12:00:02. The cache then keeps nothing that it loads from
+// 12:00:10 to 12:00:12, because any key's lag may end at any of those moments.
 func (l *changeList[T]) moveToOverflowLocked(n int) {
 	for _, c := range l.all[:n] {
 		l.overflow = c.when.Union(l.overflow)

@@ -14,7 +14,8 @@ import (
 // with exponential backoff. If those reloads fail or are slow, a peer that fetches the stale value
 // may keep it for a second, as an entry with the role StaleCopy.
 
-// These are the bounds of the backoff between failed reloads of a stale entry.
+// These are the bounds of the backoff between failed reloads of a stale entry. If reloads fail or
+// are slow, a process may see the reloaded value or "not found" up to two seconds late.
 const (
 	minReloadBackoff = 100 * time.Millisecond
 	maxReloadBackoff = 5 * time.Second
