@@ -64,56 +64,6 @@ type NodeOptions struct {
 	// Do not log a NodeOptions, because that prints the secret.
 	Secret []byte
 
-	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret]. The
-	// manual says how often to do that, and gives steps with which no request fails. Default none.
-	//
-	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
-	AlternateSecret []byte
-
-	// TLS protects the requests between processes with mutual TLS, instead of with the Secret. Set
-	// it if your organization issues its own certificates. Default none.
-	//
-	// A node accepts every valid certificate, including those that the same authority issued to
-	// other services, so check the names in VerifyConnection. Setting ServerName is not enough,
-	// because it does not apply to clients.
-	//
-	// TLS works on any port, with both http and https URLs. It does not cover gossip, so Run and
-	// Join still need a Secret. SetPeers does not need one.
-	//
-	// NewNode copies the configuration, and returns an error if it would accept a peer without
-	// verification. The node uses the fields as follows:
-	//
-	//   - Each process is both a client and a server, so its certificate must allow both uses.
-	//     Provide it in Certificates, or through both GetCertificate and GetClientCertificate.
-	//   - A client's certificate is verified against ClientCAs, or against RootCAs if ClientCAs is
-	//     nil.
-	//   - A server's certificate must also be valid for the host of its URL, or for ServerName if
-	//     that is set.
-	//   - To verify peers yourself, as SPIFFE requires, set VerifyConnection and
-	//     InsecureSkipVerify, and set ClientAuth to tls.RequireAnyClientCert.
-	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
-	//
-	// Certificates are checked only when a connection is opened, and it can stay open until a
-	// process leaves. For renewals, leaks, and adding TLS to a running cluster, see the
-	// [guide to mutual TLS].
-	//
-	// [guide to mutual TLS]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
-	TLS *tls.Config
-
-	// Insecure lets the node run without a Secret or TLS. Set it only if something else, such as a
-	// firewall, keeps unauthenticated clients away from the node's URL and its gossip port. Default
-	// false: [NewNode] and [Node.SetPeers] return an error for a node that would be unprotected.
-	//
-	// If the node has neither a Secret nor TLS, Insecure lets an outsider who reaches its URL, even
-	// through your public proxy, remove keys and clear caches. With SetPeers, that outsider can also
-	// read and change values, because the node cannot tell outsiders from peers.
-	//
-	// Without a Secret, gossip is neither encrypted nor authenticated, even with TLS. See the
-	// [threat model] for what else an outsider can do.
-	//
-	// [threat model]: https://github.com/peercache/peercache/blob/main/docs/security.md#threat-model
-	Insecure bool
-
 	// Serve makes the node run its own HTTP server for peers, so that their requests bypass your
 	// middleware. Most services set it. Default false: you mount [Node.Handler] on your own server.
 	//
@@ -165,6 +115,76 @@ type NodeOptions struct {
 	// address as the host of the node's URL.
 	AdvertiseGossip string
 
+	// Transport sends the HTTP requests to peers. Set it if they must go through a proxy, or if you
+	// need your own settings for https. Default nil: the node opens its own HTTP/1.1 connections
+	// through Network, and uses no proxy.
+	//
+	// A custom Transport must not follow redirects or buffer responses. The node upgrades its
+	// connections as a WebSocket does, so the Transport should support protocol upgrades over
+	// HTTP/1.1 like http.Transport, with a response body that is also an io.Writer. A transport
+	// that does not, or that uses HTTP/2, has the same effect as
+	// [a proxy that refuses the upgrade].
+	//
+	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise Sets
+	// and removals can fail permanently after a proxy restarts.
+	//
+	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
+	Transport http.RoundTripper
+
+	// Network opens all of the node's connections. Set it to use a user-space VPN or an in-memory
+	// network. Default nil: the operating system's network.
+	Network *Network
+
+	// AlternateSecret is a second secret that the node accepts. Set it to [rotate the secret]. The
+	// manual says how often to do that, and gives steps with which no request fails. Default none.
+	//
+	// [rotate the secret]: https://github.com/peercache/peercache/blob/main/docs/security.md#rotating-the-secret
+	AlternateSecret []byte
+
+	// TLS protects the requests between processes with mutual TLS, instead of with the Secret. Set
+	// it if your organization issues its own certificates. Default none.
+	//
+	// A node accepts every valid certificate, including those that the same authority issued to
+	// other services, so check the names in VerifyConnection. Setting ServerName is not enough,
+	// because it does not apply to clients.
+	//
+	// TLS works on any port, with both http and https URLs. It does not cover gossip, so Run and
+	// Join still need a Secret. SetPeers does not need one.
+	//
+	// NewNode copies the configuration, and returns an error if it would accept a peer without
+	// verification. The node uses the fields as follows:
+	//
+	//   - Each process is both a client and a server, so its certificate must allow both uses.
+	//     Provide it in Certificates, or through both GetCertificate and GetClientCertificate.
+	//   - A client's certificate is verified against ClientCAs, or against RootCAs if ClientCAs is
+	//     nil.
+	//   - A server's certificate must also be valid for the host of its URL, or for ServerName if
+	//     that is set.
+	//   - To verify peers yourself, as SPIFFE requires, set VerifyConnection and
+	//     InsecureSkipVerify, and set ClientAuth to tls.RequireAnyClientCert.
+	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
+	//
+	// Certificates are checked only when a connection is opened, and it can stay open until a
+	// process leaves. For renewals, leaks, and adding TLS to a running cluster, see the
+	// [guide to mutual TLS].
+	//
+	// [guide to mutual TLS]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
+	TLS *tls.Config
+
+	// Insecure lets the node run without a Secret or TLS. Set it only if something else, such as a
+	// firewall, keeps unauthenticated clients away from the node's URL and its gossip port. Default
+	// false: [NewNode] and [Node.SetPeers] return an error for a node that would be unprotected.
+	//
+	// If the node has neither a Secret nor TLS, Insecure lets an outsider who reaches its URL, even
+	// through your public proxy, remove keys and clear caches. With SetPeers, that outsider can also
+	// read and change values, because the node cannot tell outsiders from peers.
+	//
+	// Without a Secret, gossip is neither encrypted nor authenticated, even with TLS. See the
+	// [threat model] for what else an outsider can do.
+	//
+	// [threat model]: https://github.com/peercache/peercache/blob/main/docs/security.md#threat-model
+	Insecure bool
+
 	// Zone names the process's rack or availability zone, in up to 64 bytes. Set it together with
 	// [Options].Replicas, so that entries survive the loss of a zone. Default none.
 	//
@@ -191,30 +211,6 @@ type NodeOptions struct {
 	// [how long a leave takes]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#how-long-a-leave-takes
 	LeaveTimeout time.Duration
 
-	// Transport sends the HTTP requests to peers. Set it if they must go through a proxy, or if you
-	// need your own settings for https. Default nil: the node opens its own HTTP/1.1 connections
-	// through Network, and uses no proxy.
-	//
-	// A custom Transport must not follow redirects or buffer responses. The node upgrades its
-	// connections as a WebSocket does, so the Transport should support protocol upgrades over
-	// HTTP/1.1 like http.Transport, with a response body that is also an io.Writer. A transport
-	// that does not, or that uses HTTP/2, has the same effect as
-	// [a proxy that refuses the upgrade].
-	//
-	// If you use an http.Transport with a Secret or TLS, set its DisableKeepAlives. Otherwise Sets
-	// and removals can fail permanently after a proxy restarts.
-	//
-	// [a proxy that refuses the upgrade]: https://github.com/peercache/peercache/blob/main/docs/kubernetes.md#proxies-and-middleware
-	Transport http.RoundTripper
-
-	// Network opens all of the node's connections. Set it to use a user-space VPN or an in-memory
-	// network. Default nil: the operating system's network.
-	Network *Network
-
-	// Tracer connects the node to your distributed traces: see [Tracer]. It adds no cost to cache
-	// hits. Default none.
-	Tracer Tracer
-
 	// Logger receives the log of the node and its caches. Default slog.Default(), even if the
 	// program replaces that later.
 	//
@@ -226,6 +222,10 @@ type NodeOptions struct {
 	// exceptions are panics in loaders, and faults such as a peer with a different secret or codec,
 	// which are logged at most once a minute.
 	Logger *slog.Logger
+
+	// Tracer connects the node to your distributed traces: see [Tracer]. It adds no cost to cache
+	// hits. Default none.
+	Tracer Tracer
 }
 
 // withDefaults validates the options of a node whose URL is u, and returns a copy with the defaults

@@ -43,57 +43,6 @@ type Options struct {
 	// VerifyEvery is set.
 	Node *Node
 
-	// Client lets [a job] or command that shares code with the service remove keys from the
-	// service's cache. Set it in place of Node; New panics if both are set. Default nil.
-	//
-	// With a Client, the cache's Remove, RemovePrefix and Clear reach the service's cache of the
-	// same name, and return the errors of [Client.Remove]. If the context ends during a removal,
-	// the removal fails and may never be sent.
-	//
-	// The removals of other processes do not reach this cache, so it stores nothing, regardless of
-	// MaxBytes and Resize. Each Get, GetMany and GetOrLoad runs its own load, within the limits on
-	// loads. Set only removes the key. If the cache has no loader, nothing could bring that value
-	// back, so Set also returns an error. OnInvalidate is called only for this cache's own
-	// removals. If OriginLag is set, [Changed] always returns true.
-	//
-	// Closing the cache does not close the client.
-	//
-	// [a job]: https://github.com/peercache/peercache/blob/main/docs/jobs.md
-	Client *Client
-
-	// MaxBytes limits the memory that this cache uses in this process. Default 64 MiB, or only the
-	// node's limit if [NodeOptions].MaxBytes is set. The process needs more memory than this limit,
-	// and logs a warning if its caches could outgrow its container. See the manual for
-	// [what an entry counts] and [how much memory the process needs].
-	//
-	// Cached errors and "not found" answers are entries too, and count against the limit.
-	//
-	// If MaxBytes is negative, the cache stores nothing. That alone does not [switch a cache off],
-	// because each read still goes to the key's owner and shares the owner's loads.
-	//
-	// If you plan to call [Cache.Resize], create the cache with the largest limit that it will
-	// have. A cache that grows far beyond its first limit can pause Gets for some milliseconds.
-	//
-	// The cache measures each value itself, but [can underestimate it]. In particular, it does not
-	// count the rest of a larger allocation that a pointer or substring in the value keeps alive,
-	// or what a value builds later, as under a [sync.Once].
-	//
-	// However high MaxBytes is, a value is not cached if it [exceeds 16 MiB].
-	//
-	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#add-an-off-switch
-	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/memory.md#the-size-of-an-entry
-	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
-	// [can underestimate it]: https://github.com/peercache/peercache/blob/main/docs/memory.md#when-the-cache-underestimates-a-values-size
-	// [exceeds 16 MiB]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
-	MaxBytes int64
-
-	// MaxTTL is the longest TTL that any entry can have. Raise it if values should live longer than
-	// an hour. Default 1 hour.
-	//
-	// If a loader or Set gives a longer TTL, the cache shortens it to MaxTTL and logs one warning.
-	// StaleFor comes on top of MaxTTL.
-	MaxTTL time.Duration
-
 	// NotFound lists your own errors that mean "this key has no value". Set it to use an existing
 	// query function as the loader, without translating its errors to [ErrNotFound]. Default none:
 	// only ErrNotFound has that meaning, and even sql.ErrNoRows counts as a failed load. List such
@@ -129,6 +78,129 @@ type Options struct {
 	// Tracing, [Changed] and nested Gets still work with HideContext. For the functions passed to
 	// [Cache.GetOrLoad], see the rules there.
 	HideContext bool
+
+	// MaxBytes limits the memory that this cache uses in this process. Default 64 MiB, or only the
+	// node's limit if [NodeOptions].MaxBytes is set. The process needs more memory than this limit,
+	// and logs a warning if its caches could outgrow its container. See the manual for
+	// [what an entry counts] and [how much memory the process needs].
+	//
+	// Cached errors and "not found" answers are entries too, and count against the limit.
+	//
+	// If MaxBytes is negative, the cache stores nothing. That alone does not [switch a cache off],
+	// because each read still goes to the key's owner and shares the owner's loads.
+	//
+	// If you plan to call [Cache.Resize], create the cache with the largest limit that it will
+	// have. A cache that grows far beyond its first limit can pause Gets for some milliseconds.
+	//
+	// The cache measures each value itself, but [can underestimate it]. In particular, it does not
+	// count the rest of a larger allocation that a pointer or substring in the value keeps alive,
+	// or what a value builds later, as under a [sync.Once].
+	//
+	// However high MaxBytes is, a value is not cached if it [exceeds 16 MiB].
+	//
+	// [switch a cache off]: https://github.com/peercache/peercache/blob/main/docs/adopting.md#add-an-off-switch
+	// [what an entry counts]: https://github.com/peercache/peercache/blob/main/docs/memory.md#the-size-of-an-entry
+	// [how much memory the process needs]: https://github.com/peercache/peercache/blob/main/docs/sizing.md#memory
+	// [can underestimate it]: https://github.com/peercache/peercache/blob/main/docs/memory.md#when-the-cache-underestimates-a-values-size
+	// [exceeds 16 MiB]: https://github.com/peercache/peercache/blob/main/docs/limits.md#sizes
+	MaxBytes int64
+
+	// MaxTTL is the longest TTL that any entry can have. Raise it if values should live longer than
+	// an hour. Default 1 hour.
+	//
+	// If a loader or Set gives a longer TTL, the cache shortens it to MaxTTL and logs one warning.
+	// StaleFor comes on top of MaxTTL.
+	MaxTTL time.Duration
+
+	// MaxLoads limits how many calls of this cache's loader run concurrently in this process.
+	// Further loads wait in [a queue], and get ErrOverloaded if it is full or they wait too long.
+	// Set it to what the origin can handle from one process. Default 256. A negative number means
+	// no limit. To share a limit among caches, see [Limiter].
+	//
+	// The values of running loads do not count against MaxBytes, so choose a small limit if values
+	// are 100 KiB or larger.
+	//
+	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
+	MaxLoads int
+
+	// Limiter is a limit on concurrent loads that this cache shares with other caches (see
+	// [Limiter]). Default nil: only MaxLoads applies.
+	//
+	// If this cache's loads can be slow, also set MaxLoads below the Limiter's limit. A running
+	// load is never interrupted, so slow loads could otherwise take up the whole limit, and the
+	// other caches would wait until one of them ends.
+	Limiter *Limiter
+
+	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower
+	// it to give up sooner on an origin that hangs. Default 10 seconds. Keep it far above the
+	// duration of a healthy load: if the whole origin gets slower than LoadTimeout, no load
+	// succeeds, and the cache never fills.
+	//
+	// After LoadTimeout, the waiting callers get an error that matches context.DeadlineExceeded,
+	// even if the loader ignores its context. Such a loader keeps counting against MaxLoads and
+	// [the limit for its key] until it returns.
+	//
+	// A value or "not found" that the loader returns after LoadTimeout is not cached, because it
+	// may be incomplete. If the loader should return a fallback when a query is slow, give that
+	// query its own, shorter timeout.
+	//
+	// There is one exception: if a [BatchLoader] runs until LoadTimeout and reports a failed key,
+	// its other values are cached, for at most five seconds unless a key's error is a context or
+	// socket timeout.
+	//
+	// If one process's loads are slow, misses of its keys time out in all processes, unless
+	// LoadTimeout is near your callers' deadline: it then counts as [a process whose loads fail],
+	// and its peers load those keys.
+	//
+	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
+	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
+	LoadTimeout time.Duration
+
+	// MaxBatch limits the number of keys in one call of a batch loader. A larger GetMany is split
+	// into several calls, which run concurrently within MaxLoads. Set it if the origin limits the
+	// size of a query. Default 0: no limit. A negative number means the same.
+	MaxBatch int
+
+	// StaleFor is how long the cache may keep serving a value after it expires. Set it so that
+	// callers do not wait for reloads, and so that the service keeps working while its origin is
+	// down. Default 0: expired values are never served.
+	//
+	// During this time, Get returns the expired (stale) value at once, and the key's owner reloads
+	// it in the background (stale-while-revalidate). A key that is read less than once per TTL
+	// therefore always gets an old value, unless you also set StaleWait. Removed values and
+	// "not found" answers are never served stale.
+	//
+	// A reload that fails or panics is retried. No caller gets its error, which is logged at most
+	// once a minute. Even a 403 from the origin counts as a failed reload, so an old value outlasts
+	// a revoked permission unless that error is listed in NotFound.
+	//
+	// StaleFor also turns on refresh-ahead: an entry that is read twice in the last tenth of its
+	// TTL is normally reloaded before it expires.
+	StaleFor time.Duration
+
+	// StaleWait is how long a Get waits for the reload of an expired value. With it, StaleFor
+	// serves the old value mainly when the origin fails or is slow (stale-if-error). Set it in all
+	// processes, to a few times the usual duration of a load, as [the guide] shows. It has no
+	// effect without StaleFor. Default 0: no Get waits.
+	//
+	// A waiting Get returns the reloaded value or "not found". It returns the expired value if the
+	// reload fails, or is still running StaleWait after the reload began. If the key was removed in
+	// the meantime, the Get keeps waiting, as it would after a miss. A GetMany waits once for all
+	// its keys, so StaleWait has to cover all their loads.
+	//
+	// A Get's deadline must allow more than 50 ms plus twice the duration of a load. Otherwise the
+	// Get returns the expired value even if the origin is healthy. If a request makes several Gets,
+	// their waits add up, and can use all of the request's time except the last 50 ms, so give the
+	// Gets a shorter deadline.
+	//
+	// After a failed or slow reload, Gets may return expired values at once for about half a
+	// minute.
+	//
+	// Waiting can make a Get fail where StaleFor alone would have returned the expired value, for
+	// example if the key is removed meanwhile and the reload fails.
+	//
+	// [the guide]: https://github.com/peercache/peercache/blob/main/docs/stale.md#wait-for-the-reload
+	StaleWait time.Duration
 
 	// ErrorTTL is how long the cache remembers that a load failed or reached LoadTimeout. Set it to
 	// protect an origin that is down from a stream of retries; a second is enough. Default 0: every
@@ -186,75 +258,22 @@ type Options struct {
 	// [when to set it]: https://github.com/peercache/peercache/blob/main/docs/getorload.md#when-to-set-shareerrors
 	ShareErrors bool
 
-	// CopyTTL limits how long this process serves a [local copy], which is a value that it keeps
-	// after fetching it from the key's owner. Set and all removals drop copies too, so set CopyTTL
-	// only if you need a hard limit on that time. Default 0: a copy normally lives as long as the
-	// owner's entry. A negative CopyTTL turns copies off.
+	// Replicas is the number of processes that store each entry in addition to its owner. Set it to
+	// 1 if the origin cannot handle the reloads after a crash, or if one slow process must not
+	// delay Gets of cached keys. Default 0. New panics unless it is 0, 1 or 2.
 	//
-	// CopyTTL also limits how long a process normally keeps a value that it had to load itself
-	// because no owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is
-	// negative.
+	// A replica receives its entries in the background, and keeps them for their full TTL, within
+	// its own MaxBytes. It answers if the owner has failed or [is slow]. See also
+	// [NodeOptions].Zone, and the measurements of [the loads after a crash].
 	//
-	// CopyTTL does not apply to the entries that a process holds as a replica (see Replicas).
+	// Replicas that do not fit into memory lower the hit ratio, and a full cache keeps replicas
+	// only for popular entries. Choose MaxBytes so that the entries in use, counted 1 + Replicas
+	// times, take at most [two thirds of the cluster's memory].
 	//
-	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/copies.md#local-copies
-	CopyTTL time.Duration
-
-	// StaleFor is how long the cache may keep serving a value after it expires. Set it so that
-	// callers do not wait for reloads, and so that the service keeps working while its origin is
-	// down. Default 0: expired values are never served.
-	//
-	// During this time, Get returns the expired (stale) value at once, and the key's owner reloads
-	// it in the background (stale-while-revalidate). A key that is read less than once per TTL
-	// therefore always gets an old value, unless you also set StaleWait. Removed values and
-	// "not found" answers are never served stale.
-	//
-	// A reload that fails or panics is retried. No caller gets its error, which is logged at most
-	// once a minute. Even a 403 from the origin counts as a failed reload, so an old value outlasts
-	// a revoked permission unless that error is listed in NotFound.
-	//
-	// StaleFor also turns on refresh-ahead: an entry that is read twice in the last tenth of its
-	// TTL is normally reloaded before it expires.
-	StaleFor time.Duration
-
-	// StaleWait is how long a Get waits for the reload of an expired value. With it, StaleFor
-	// serves the old value mainly when the origin fails or is slow (stale-if-error). Set it in all
-	// processes, to a few times the usual duration of a load, as [the guide] shows. It has no
-	// effect without StaleFor. Default 0: no Get waits.
-	//
-	// A waiting Get returns the reloaded value or "not found". It returns the expired value if the
-	// reload fails, or is still running StaleWait after the reload began. If the key was removed in
-	// the meantime, the Get keeps waiting, as it would after a miss. A GetMany waits once for all
-	// its keys, so StaleWait has to cover all their loads.
-	//
-	// A Get's deadline must allow more than 50 ms plus twice the duration of a load. Otherwise the
-	// Get returns the expired value even if the origin is healthy. If a request makes several Gets,
-	// their waits add up, and can use all of the request's time except the last 50 ms, so give the
-	// Gets a shorter deadline.
-	//
-	// After a failed or slow reload, Gets may return expired values at once for about half a
-	// minute.
-	//
-	// Waiting can make a Get fail where StaleFor alone would have returned the expired value, for
-	// example if the key is removed meanwhile and the reload fails.
-	//
-	// [the guide]: https://github.com/peercache/peercache/blob/main/docs/stale.md#wait-for-the-reload
-	StaleWait time.Duration
-
-	// Version lets a deploy drop the cached values. Change it when you correct the loader, when you
-	// change what the values mean, or for [a change of the type] that the cache cannot detect, such
-	// as renumbering an enum in a key. Default "". Do not rename the cache instead, because the
-	// Removes of the old processes would miss the new cache.
-	//
-	// Processes with different Versions share no values, "not found" answers or errors, so each
-	// version loads a key once. A Set or removal still drops the key in all versions.
-	//
-	// Choose a string that was not used before. The cluster keeps the values of a Version for a
-	// minute or two after its last process is gone, so a rollback can bring them back. Values that
-	// were removed in the meantime stay removed.
-	//
-	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
-	Version string
+	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
+	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
+	// [two thirds of the cluster's memory]: https://github.com/peercache/peercache/blob/main/docs/deploys.md#replicas-in-a-full-cache
+	Replicas int
 
 	// OriginLag is how long the origin may still return the old value after a change, as a
 	// database's read replica can. If the loader reads from such a replica, set OriginLag in all
@@ -287,6 +306,21 @@ type Options struct {
 	// [promise 19]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-19
 	PartitionTTL time.Duration
 
+	// Version lets a deploy drop the cached values. Change it when you correct the loader, when you
+	// change what the values mean, or for [a change of the type] that the cache cannot detect, such
+	// as renumbering an enum in a key. Default "". Do not rename the cache instead, because the
+	// Removes of the old processes would miss the new cache.
+	//
+	// Processes with different Versions share no values, "not found" answers or errors, so each
+	// version loads a key once. A Set or removal still drops the key in all versions.
+	//
+	// Choose a string that was not used before. The cluster keeps the values of a Version for a
+	// minute or two after its last process is gone, so a rollback can bring them back. Values that
+	// were removed in the meantime stay removed.
+	//
+	// [a change of the type]: https://github.com/peercache/peercache/blob/main/docs/values.md#changing-the-type
+	Version string
+
 	// VerifyEvery turns on a background check that finds, in production, writes that were not
 	// followed by a Remove. A second is a good interval. Default 0: the check is off. In a cache
 	// without a loader, VerifyEvery compares nothing with the origin, so it cannot find a missing
@@ -305,71 +339,23 @@ type Options struct {
 	// [counts the result]: https://github.com/peercache/peercache/blob/main/docs/freshness.md#find-a-missing-remove
 	VerifyEvery time.Duration
 
-	// Replicas is the number of processes that store each entry in addition to its owner. Set it to
-	// 1 if the origin cannot handle the reloads after a crash, or if one slow process must not
-	// delay Gets of cached keys. Default 0. New panics unless it is 0, 1 or 2.
+	// Client lets [a job] or command that shares code with the service remove keys from the
+	// service's cache. Set it in place of Node; New panics if both are set. Default nil.
 	//
-	// A replica receives its entries in the background, and keeps them for their full TTL, within
-	// its own MaxBytes. It answers if the owner has failed or [is slow]. See also
-	// [NodeOptions].Zone, and the measurements of [the loads after a crash].
+	// With a Client, the cache's Remove, RemovePrefix and Clear reach the service's cache of the
+	// same name, and return the errors of [Client.Remove]. If the context ends during a removal,
+	// the removal fails and may never be sent.
 	//
-	// Replicas that do not fit into memory lower the hit ratio, and a full cache keeps replicas
-	// only for popular entries. Choose MaxBytes so that the entries in use, counted 1 + Replicas
-	// times, take at most [two thirds of the cluster's memory].
+	// The removals of other processes do not reach this cache, so it stores nothing, regardless of
+	// MaxBytes and Resize. Each Get, GetMany and GetOrLoad runs its own load, within the limits on
+	// loads. Set only removes the key. If the cache has no loader, nothing could bring that value
+	// back, so Set also returns an error. OnInvalidate is called only for this cache's own
+	// removals. If OriginLag is set, [Changed] always returns true.
 	//
-	// [is slow]: https://github.com/peercache/peercache/blob/main/docs/limits.md#timeouts
-	// [the loads after a crash]: https://github.com/peercache/peercache/blob/main/docs/benchmarks.md#reads-during-deploys-and-failures
-	// [two thirds of the cluster's memory]: https://github.com/peercache/peercache/blob/main/docs/deploys.md#replicas-in-a-full-cache
-	Replicas int
-
-	// MaxLoads limits how many calls of this cache's loader run concurrently in this process.
-	// Further loads wait in [a queue], and get ErrOverloaded if it is full or they wait too long.
-	// Set it to what the origin can handle from one process. Default 256. A negative number means
-	// no limit. To share a limit among caches, see [Limiter].
+	// Closing the cache does not close the client.
 	//
-	// The values of running loads do not count against MaxBytes, so choose a small limit if values
-	// are 100 KiB or larger.
-	//
-	// [a queue]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#promise-5
-	MaxLoads int
-
-	// Limiter is a limit on concurrent loads that this cache shares with other caches (see
-	// [Limiter]). Default nil: only MaxLoads applies.
-	//
-	// If this cache's loads can be slow, also set MaxLoads below the Limiter's limit. A running
-	// load is never interrupted, so slow loads could otherwise take up the whole limit, and the
-	// other caches would wait until one of them ends.
-	Limiter *Limiter
-
-	// MaxBatch limits the number of keys in one call of a batch loader. A larger GetMany is split
-	// into several calls, which run concurrently within MaxLoads. Set it if the origin limits the
-	// size of a query. Default 0: no limit. A negative number means the same.
-	MaxBatch int
-
-	// LoadTimeout is how long a call of the loader may take. Raise it for a slow origin, or lower
-	// it to give up sooner on an origin that hangs. Default 10 seconds. Keep it far above the
-	// duration of a healthy load: if the whole origin gets slower than LoadTimeout, no load
-	// succeeds, and the cache never fills.
-	//
-	// After LoadTimeout, the waiting callers get an error that matches context.DeadlineExceeded,
-	// even if the loader ignores its context. Such a loader keeps counting against MaxLoads and
-	// [the limit for its key] until it returns.
-	//
-	// A value or "not found" that the loader returns after LoadTimeout is not cached, because it
-	// may be incomplete. If the loader should return a fallback when a query is slow, give that
-	// query its own, shorter timeout.
-	//
-	// There is one exception: if a [BatchLoader] runs until LoadTimeout and reports a failed key,
-	// its other values are cached, for at most five seconds unless a key's error is a context or
-	// socket timeout.
-	//
-	// If one process's loads are slow, misses of its keys time out in all processes, unless
-	// LoadTimeout is near your callers' deadline: it then counts as [a process whose loads fail],
-	// and its peers load those keys.
-	//
-	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
-	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
-	LoadTimeout time.Duration
+	// [a job]: https://github.com/peercache/peercache/blob/main/docs/jobs.md
+	Client *Client
 
 	// OnInvalidate is called in every process with the keys that a Set, Remove, RemovePrefix or
 	// Clear dropped, before that call returns nil. Set it if your service keeps its own maps in
@@ -392,6 +378,20 @@ type Options struct {
 	// from its peers, for a second after that, and after Leave. They may also be stale when the
 	// process starts, until its peers have heard of it and can reach it.
 	OnInvalidate func(Invalidation)
+
+	// CopyTTL limits how long this process serves a [local copy], which is a value that it keeps
+	// after fetching it from the key's owner. Set and all removals drop copies too, so set CopyTTL
+	// only if you need a hard limit on that time. Default 0: a copy normally lives as long as the
+	// owner's entry. A negative CopyTTL turns copies off.
+	//
+	// CopyTTL also limits how long a process normally keeps a value that it had to load itself
+	// because no owner responded. That limit is 10 seconds if CopyTTL is 0, and one second if it is
+	// negative.
+	//
+	// CopyTTL does not apply to the entries that a process holds as a replica (see Replicas).
+	//
+	// [local copy]: https://github.com/peercache/peercache/blob/main/docs/copies.md#local-copies
+	CopyTTL time.Duration
 
 	// CloneValues gives each caller its own deep copy of a value. Set it if callers modify the
 	// values that they get, as callers of a Redis client may. Default false: the callers in a
