@@ -150,6 +150,10 @@ func (s *Session) Do(req *wire.Request, r transport.Reply) {
 		r.Respond(&wire.Response{Status: status})
 	case req.GetPeek() != nil:
 		r.Respond(s.peek(n, req.GetPeek()))
+	case n.cfg.PartitionTTL > 0 && s.protocol.MissingPeers().Has(s.peer.GetUrl()):
+		// The partition may have held up this Push or Set for minutes. Its values could have been
+		// removed since, by a process that is still out of reach.
+		r.Respond(&wire.Response{Status: wire.Status_BEHIND})
 	case req.GetPush() != nil:
 		n.otherType.inheritUsers(s.peer.GetBoot(), req.GetPush().GetGuest())
 		// A Push is checked the other way round: its sender must cover the horizon of this process.

@@ -139,6 +139,11 @@ func (m *MissingPeers) isWatchingLocked() bool { return m.longestTTL > 0 }
 // [Environment.PeerMissing] is called, and is always false before Watch.
 func (m *MissingPeers) Any() bool { return m.isAny.Load() }
 
+// Has reports whether the peer at url is missing.
+func (m *MissingPeers) Has(url string) bool {
+	return slices.ContainsFunc(m.List(), func(peer MissingPeer) bool { return peer.URL == url })
+}
+
 // check is called once per SyncInterval. It updates the suspects and Any, and starts the syncs that
 // find out more.
 func (m *MissingPeers) check() {
@@ -250,15 +255,17 @@ func (m *MissingPeers) lacksSeedsLocked(view *peers.View, now int64) bool {
 // prolongLocked records that a peer is missing now, and reports whether that has made Any true. If
 // so, the caller must call [Environment.PeerMissing] after it has released m.mu.
 func (m *MissingPeers) prolongLocked(now int64) (begins bool) {
-	// Emptying a cache more often than once in two PartitionTTLs would cause more loads than the
-	// short TTL itself. If that happens, wait longer from then on.
+	// Emptying a cache costs up to one more load of each key. If that keeps happening, space it six
+	// PartitionTTLs apart, so that it adds less than a fifth to the loads of the short TTL itself
+	// (see overload_test.go in package clustertest/split).
+	spacing := 6 * m.longestTTL
 	if begins = m.isWatchingLocked() && !m.isAny.Swap(true); begins {
-		m.isFlapping = m.beganAt != clock.Past && now < clock.After(m.endsAt, 2*m.longestTTL)
+		m.isFlapping = m.beganAt != clock.Past && now < clock.After(m.endsAt, spacing)
 		m.beganAt = now
 	}
 	m.endsAt = clock.After(now, settleTime)
 	if m.isFlapping {
-		m.endsAt = max(m.endsAt, clock.After(now, 2*m.longestTTL))
+		m.endsAt = max(m.endsAt, clock.After(m.beganAt, spacing))
 	}
 	return begins
 }
