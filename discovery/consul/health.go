@@ -53,7 +53,7 @@ func checkHealth(entry *api.ServiceEntry) error {
 			return errAgentFailed
 		case c.CheckID == checkID(id), // Follow's TTL check
 			!hasFollowCheck && c.ServiceID == id: // any check of an instance registered otherwise
-			return fmt.Errorf("the catalog has its check %s as critical: see the agent's log for failures to sync", c.CheckID)
+			return fmt.Errorf("the instance's check %s is critical in Consul's catalog: look for sync failures in the agent's log", c.CheckID)
 		}
 	}
 	return nil

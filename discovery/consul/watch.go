@@ -172,7 +172,8 @@ func (w *watcher) lookUp(ctx context.Context, wait time.Duration) (numListed int
 	changed, numNewlyKept := w.view.update(peers, mayBeIncomplete, time.Now())
 	w.needsPublish = w.needsPublish || changed
 	if numNewlyKept > 0 {
-		w.outage.logger().Warn("peercache: consul: peers vanished together; keeping those that say no goodbye, because Consul may have lost its state",
+		w.outage.logger().Warn("peercache: consul: peers vanished from the catalog, but Consul may have lost its state: "+
+			"keeping them in the cluster for now",
 			"n", numNewlyKept, "for", keepMissingTime)
 	}
 	return len(peers), nil

@@ -30,7 +30,7 @@ import (
 const allHostsTimeout = 2 * time.Minute
 
 var (
-	errMoved      = errors.New("the server has become read-only, and the address leads to another one now: reconnecting")
+	errMoved      = errors.New("the server has become read-only, and the address now leads to a different server: reconnecting")
 	errHostFailed = errors.New("skipped, because the follower's first connection has gone to another host")
 )
 

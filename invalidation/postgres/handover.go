@@ -66,7 +66,7 @@ const (
 )
 
 // errNoSuccessor reports that a Follower is stopping, and that no other one could take over.
-var errNoSuccessor = errors.New("no other follower waits")
+var errNoSuccessor = errors.New("no other follower is waiting to take over")
 
 // A message is the JSON payload of a notification on the group's channel.
 type message struct {

@@ -94,7 +94,7 @@ func TestChainBecomesFreshWhenPeerAnswersAgain(t *testing.T) {
 				c.hang(true)
 				version.Store(1)
 				g.change(1)
-				first.log.awaitWarning(t, "have not acknowledged")
+				first.log.awaitWarning(t, "have not yet acknowledged")
 				c.hang(false)
 				if handover {
 					first.end()

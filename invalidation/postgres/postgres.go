@@ -160,7 +160,7 @@ const (
 )
 
 // fixGenerated is the advice that is logged for a generated column that the server does not send.
-const fixGenerated = "it is generated, so make the keys of the columns that it is computed from"
+const fixGenerated = "it is a generated column, so build the keys from the columns that it is computed from"
 
 // A Cache is the part of a [peercache.Cache] that a [Follower] uses. Its dynamic type must be
 // comparable, as pointers are. For a [peercache.Keyed], pass the result of its Cache method, and

@@ -126,7 +126,8 @@ func (p *progress) measureLag(q *queue, walEnd pglogrepl.LSN) (isLagging bool) {
 	switch {
 	case isLagging && now.Sub(p.lastClearAt) > f.stallTimeout:
 		if p.lastClearAt.IsZero() {
-			f.log().Warn("clearing the caches until replication has caught up: split large transactions, also those of other tables, or use Notifications", "lag", lag)
+			f.log().Warn("replication is lagging, so the caches will be cleared repeatedly until it catches up: "+
+				"split large transactions, including those on other tables, or use Notifications", "lag", lag)
 		}
 		p.lastClearAt = now
 		f.allChanged(q)

@@ -119,7 +119,7 @@ func TestLagIsReportedAndClearsCache(t *testing.T) {
 	s.follow()
 	eventually(t, "the lag is reported", func() bool { // the rows keep coming, in case that a busy server costs the connection
 		s.exec("INSERT INTO users SELECT max(id) + generate_series(1, 10) FROM users")
-		return s.log.has(slog.LevelWarn, "until replication has caught up") && s.follower.Stats().Lag > s.follower.stallTimeout
+		return s.log.has(slog.LevelWarn, "replication is lagging") && s.follower.Stats().Lag > s.follower.stallTimeout
 	})
 	s.await(everything)
 	slow.Store(false)

@@ -179,9 +179,9 @@ func (r *remover) ignorePartial(ctx context.Context, err error) error {
 		return err
 	case r.peersAreBehind.Swap(partial) == partial: // nothing new to log
 	case partial:
-		r.follower.log().Warn("some peers have not acknowledged yet that rows have changed", "err", err)
+		r.follower.log().Warn("some peers have not yet acknowledged the removal of changed rows", "err", err)
 	default:
-		r.follower.log().Info("all peers acknowledge again that rows have changed")
+		r.follower.log().Info("all peers are acknowledging removals again")
 	}
 	return nil
 }

@@ -125,7 +125,7 @@ func TestSlowPeerDoesNotDelayLaterKeys(t *testing.T) {
 		hangs = false
 		q.add(cache, 0, []string{"c"})
 		synctest.Wait()
-		for _, text := range []string{"http://10.0.0.1", "acknowledge again"} {
+		for _, text := range []string{"http://10.0.0.1", "acknowledging removals again"} {
 			if n := strings.Count(log.String(), text); n != 1 {
 				t.Errorf("the log has %q %d times, want once:\n%s", text, n, log)
 			}

@@ -57,8 +57,8 @@ func (f *Follower) clearWhileWaiting(ctx, waitCtx context.Context, s *session, c
 	}
 	if text != w.loggedCause {
 		w.loggedCause = text
-		f.log().Warn(fmt.Sprintf("not following the database yet: it waits for the end of older transactions, and clears the caches every %v meanwhile: "+
-			"end or split long transactions, also those of other databases, or use Notifications", f.stallTimeout), "waits_for", text)
+		f.log().Warn(fmt.Sprintf("not following the database yet: waiting for older transactions to end, and clearing the caches every %v until then: "+
+			"end or split long transactions, including those in other databases, or use Notifications", f.stallTimeout), "waits_for", text)
 	}
 	if waited < f.stallTimeout {
 		return nil

@@ -73,7 +73,7 @@ const (
 )
 
 // errGaveWay reports that a Follower ended its turn in favor of one that can do better.
-var errGaveWay = errors.New("another follower can do better")
+var errGaveWay = errors.New("gave way to a follower that is better placed to do the work")
 
 // A turn takes one session through the states above. A Follower without a group always has the
 // turn. A turn is not safe for concurrent use.

@@ -148,7 +148,8 @@ func (v visibility) awaitRunning(ctx context.Context) error {
 // warning if that takes longer than connectTimeout, but keeps waiting. It overwrites xids.
 func (v visibility) await(ctx context.Context, xids []uint32) error {
 	slow := time.AfterFunc(connectTimeout, func() {
-		v.log().Warn("changed rows stay in the cache, because their commits are not visible yet: does a synchronous standby not answer?")
+		v.log().Warn("changed rows are still cached, because their commits are not visible yet: " +
+			"check whether a synchronous standby has stopped responding")
 	})
 	defer slow.Stop()
 	return v.poll(ctx, xids)

@@ -52,7 +52,8 @@ func isBuiltIn(p *pair) bool {
 func marshalCurve(c elliptic.Curve) ([]byte, error) {
 	name := []byte(c.Params().Name)
 	if known, _ := unmarshalCurve(name); known != c {
-		return nil, fmt.Errorf("the curve %q is not one of package elliptic; fix: give elliptic.Curve functions with TypeAs in Options.Types", name)
+		return nil, fmt.Errorf("the curve %q is not one of the standard curves of crypto/elliptic; "+
+			"fix: use TypeAs in Options.Types to convert elliptic.Curve", name)
 	}
 	return name, nil
 }

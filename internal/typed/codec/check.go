@@ -218,7 +218,7 @@ func newRefusedError(s *shape, f fault, pos typePosition) *RefusedError {
 	if f.field != "" {
 		path += "." + f.field
 	}
-	fix := fmt.Sprintf("give %v functions with TypeAs in Options.Types", cmp.Or(fixTarget, s.t))
+	fix := fmt.Sprintf("use TypeAs in Options.Types to convert %v", cmp.Or(fixTarget, s.t))
 	if fixTarget != nil {
 		fix += ", or, if the type is yours, tag the field `peercache:\"-\"`"
 	}

@@ -210,7 +210,7 @@ func TestZeroValueNeedsNoMarshaler(t *testing.T) {
 
 func TestBytesThatCannotBeReadAreAnErrorWithTheField(t *testing.T) {
 	type row struct{ Items map[string][]serial }
-	fails(t, &row{map[string][]serial{"a": {{1}, {-1}}}}, `row.Items["a"]: codec.serial cannot unmarshal what it has marshaled (MarshalText UnmarshalText): negative`)
+	fails(t, &row{map[string][]serial{"a": {{1}, {-1}}}}, `row.Items["a"]: codec.serial cannot unmarshal its own marshaled form (MarshalText UnmarshalText): negative`)
 	fails(t, &row{map[string][]serial{"a": {{9}}}}, "panic: nine")
 }
 

@@ -146,7 +146,7 @@ func TestTagsDecideWhichFieldsTravel(t *testing.T) {
 
 func TestNewNamesPartThatCannotTravel(t *testing.T) {
 	type secret struct{ prefs func() } //nolint:unused // prefs is there to be refused
-	refuses[secret](t, "secret.prefs is a func, so it cannot be serialized; fix: give codec.secret functions with TypeAs in Options.Types, "+
+	refuses[secret](t, "secret.prefs is a func, so it cannot be serialized; fix: use TypeAs in Options.Types to convert codec.secret, "+
 		"or, if the type is yours, tag the field `peercache:\"-\"`")
 	refuses[map[string][]*secret](t, "secret.prefs is a func")
 	refuses[struct{ P page[secret] }](t, "struct.P.Items.prefs is a func")

@@ -91,7 +91,7 @@ func TestKeysWorkInInterface(t *testing.T) {
 	if got := travel(t, &e.PublicKey); got.Curve != elliptic.P384() {
 		t.Errorf("the curve is a %T, want that of the package", got.Curve)
 	}
-	fails(t, &ecdsa.PublicKey{Curve: elliptic.P256().Params()}, `PublicKey.Curve: the curve "P-256" is not one of package elliptic`)
+	fails(t, &ecdsa.PublicKey{Curve: elliptic.P256().Params()}, `PublicKey.Curve: the curve "P-256" is not one of the standard curves`)
 	fails(t, &rsa.PrivateKey{PublicKey: r.PublicKey}, "crypto/rsa")
 	survives[any](t, url.Values{"a": {"b"}})
 }
@@ -241,7 +241,7 @@ func TestUnusableListIsRefused(t *testing.T) {
 	for want, list := range map[string][]Type{
 		"element 1: it is not a result": {listOf[int](), {}},
 		"codec.figure is an interface":  {listOf[figure]()},
-		"has functions already":         {handleAsText(), handleAsText()},
+		"with TypeAs more than once":    {handleAsText(), handleAsText()},
 		"func() is a func":              {listOf[func()]()},
 	} {
 		if _, err := NewTypes(list); !strings.Contains(fmt.Sprint(err), want) {

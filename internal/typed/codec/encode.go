@@ -23,8 +23,8 @@ import (
 // counted in the order in which references are completed. The same bookkeeping detects cycles.
 
 var (
-	errCycle = errors.New("refers to a value that contains it (a cycle); fix: tag a field of the cycle `peercache:\"-\"`, " +
-		"or give its type functions with TypeAs in Options.Types")
+	errCycle = errors.New("refers to a value that contains it (a cycle); fix: tag one field in the cycle with `peercache:\"-\"`, " +
+		"or use TypeAs in Options.Types to convert its type")
 	errTooDeep = errors.New("the value is nested too deeply")
 )
 

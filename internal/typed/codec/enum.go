@@ -58,7 +58,7 @@ func (d *decoder) enum(s *shape, v reflect.Value) {
 			return
 		}
 		if _, ok := s.pair.nameOf(v); ok {
-			d.fail(fmt.Errorf("a value of %v that has no name in the sender's program has one in this program", s.t))
+			d.fail(fmt.Errorf("the sender's program has no name for this %v value, but this program does, so its meaning may differ", s.t))
 		}
 	case byFallback: // a name
 		name := d.string()

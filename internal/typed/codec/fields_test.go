@@ -63,7 +63,7 @@ func TestUnexportedFieldIsRefusedIfItsCopyMayNotWork(t *testing.T) {
 	refuses[service](t, "service.registries is beneath an unexported field and may be changing")
 	refuses[foreign](t, "foreign.address is unexported and an address")
 	refuses[*atomic.Value](t, "Value.v is unexported")
-	refuses[struct{ Roots *x509.CertPool }](t, "fix: give x509.CertPool functions") // not one of its unexported types
+	refuses[struct{ Roots *x509.CertPool }](t, "to convert x509.CertPool,") // not one of its unexported types
 	refuses[*os.File](t, "File.file")
 	refuses[strings.Builder](t, "Builder.addr")
 }

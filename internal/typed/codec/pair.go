@@ -164,8 +164,8 @@ func (p *pair) unmarshalNew(t reflect.Type, data []byte) (reflect.Value, error) 
 	decoded := reflect.New(t)
 	input := append([]byte{}, data...) // the unmarshaler may modify its input
 	if err := recovered(func() error { return p.unmarshal(decoded.Interface(), input) }); err != nil {
-		return reflect.Value{}, fmt.Errorf("%v cannot unmarshal what it has marshaled (%s): %w; "+
-			"fix: correct the value, or give the type other functions with TypeAs in Options.Types", t, p.name, err)
+		return reflect.Value{}, fmt.Errorf("%v cannot unmarshal its own marshaled form (%s): %w; "+
+			"fix: correct the value, or use TypeAs in Options.Types to convert the type in another way", t, p.name, err)
 	}
 	return decoded.Elem(), nil
 }

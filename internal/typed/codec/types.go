@@ -106,7 +106,7 @@ func (ts *Types) add(t Type) error {
 	case ts.listed[i].functions == nil:
 		ts.listed[i] = t // TypeAs takes precedence over an earlier TypeOf
 	case t.functions != nil && t.functions != ts.listed[i].functions:
-		return fmt.Errorf("%v has functions already", t.t)
+		return fmt.Errorf("%v is listed with TypeAs more than once: keep only one", t.t)
 	}
 	return nil
 }
