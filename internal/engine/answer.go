@@ -150,7 +150,7 @@ func (s *Session) Do(req *wire.Request, r transport.Reply) {
 		r.Respond(&wire.Response{Status: status})
 	case req.GetPeek() != nil:
 		r.Respond(s.peek(n, req.GetPeek()))
-	case n.cfg.PartitionTTL > 0 && s.protocol.MissingPeers().Has(s.peer.GetUrl()):
+	case n.cfg.PartitionTTL > 0 && s.protocol.MissingPeers().Has(s.peer.GetUrl(), s.peer.GetBoot()):
 		// The partition may have held up this Push or Set for minutes. Its values could have been
 		// removed since, by a process that is still out of reach.
 		r.Respond(&wire.Response{Status: wire.Status_BEHIND})

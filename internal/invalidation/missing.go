@@ -139,9 +139,15 @@ func (m *MissingPeers) isWatchingLocked() bool { return m.longestTTL > 0 }
 // [Environment.PeerMissing] is called, and is always false before Watch.
 func (m *MissingPeers) Any() bool { return m.isAny.Load() }
 
-// Has reports whether the peer at url is missing.
-func (m *MissingPeers) Has(url string) bool {
-	return slices.ContainsFunc(m.List(), func(peer MissingPeer) bool { return peer.URL == url })
+// Has reports whether Any is true, and the process with the given URL and boot ID is missing.
+func (m *MissingPeers) Has(url string, boot uint64) bool {
+	if !m.Any() {
+		return false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := m.suspects[peerID{url, boot}]
+	return s != nil && s.verdict == missing
 }
 
 // check is called once per SyncInterval. It updates the suspects and Any, and starts the syncs that
