@@ -84,8 +84,8 @@ type clientConn struct {
 	pendingBytes int   // total size of their encoded requests
 	pendingUsage usage
 
-	// generation is the high bits of the ID that a new entry of pending starts from. See
-	// shrinkPendingLocked.
+	// generation is the initial value of the high bits in the ID of a new entry of pending. It keeps
+	// IDs from repeating after the table has been freed (see shrinkPendingLocked).
 	generation uint64
 
 	retired bool // the connection is to be closed as soon as nothing is pending
@@ -332,7 +332,9 @@ func (c *clientConn) allocRequestLocked(timeout time.Duration) *pendingRequest {
 	return r
 }
 
-// shrinkPendingLocked frees the table of requests, all of whose entries must be unused.
+// shrinkPendingLocked frees the table of requests. All its entries must be unused, because an ID
+// contains the index of its entry. A connection on which some request is always pending therefore
+// keeps its table, which takes about 1 MiB at most.
 //
 // The new table must not repeat the IDs of the old one. The peer may still answer a query that has
 // timed out, and a new query with the same ID would get that answer, which is for another key

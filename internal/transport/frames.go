@@ -58,7 +58,7 @@ func (i *inbox) fill(read func([]byte) (int, error)) (int, error) {
 	// If the last read filled the buffer, more bytes have probably arrived, so use a larger one.
 	if limit := max(i.limit, maxBuffer); i.to == len(buf) && len(buf) < limit {
 		buf = make([]byte, min(max(2*len(buf), firstBuffer), limit))
-		i.usage.note(i.to)
+		i.usage.note(i.to) // otherwise a small read would shrink it again at once
 	}
 	i.moveTo(buf)
 	n, err := read(buf[i.to:])
@@ -68,7 +68,7 @@ func (i *inbox) fill(read func([]byte) (int, error)) (int, error) {
 	i.usage.note(i.to)
 	if i.usage.isOversized(len(i.buf)) {
 		i.moveTo(make([]byte, max(2*i.to, firstBuffer)))
-		i.usage.note(i.to)
+		i.usage.note(i.to) // these bytes count as use of the new buffer
 	}
 	return n, err
 }

@@ -1,11 +1,13 @@
 package transport
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -183,6 +185,93 @@ func TestInboxKeepsUnconsumedBytesWhenItShrinks(t *testing.T) {
 		_, _ = in.fill(strings.NewReader(second).Read)
 		if got := string(in.buf[in.from:in.to]); got != first+second || len(in.buf) >= maxBuffer || in.to == len(in.buf) {
 			t.Errorf("a buffer of %d bytes holds %d, want a smaller one with all %d and room for more", len(in.buf), len(got), len(first+second))
+		}
+	})
+}
+
+// A buffer has its minute from the moment when it gets its size, however little the next read brings.
+func TestResizedInboxIsKeptAfterSmallRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var in inbox
+		sizeAfterReading := func(n int) int {
+			_, _ = in.fill(func([]byte) (int, error) { return n, nil })
+			in.from = in.to
+			return len(in.buf)
+		}
+		sizeAfterReading(firstBuffer)
+		if size := sizeAfterReading(1); size != 2*firstBuffer {
+			t.Fatalf("a buffer that has just grown takes %d bytes, want %d", size, 2*firstBuffer)
+		}
+
+		for len(in.buf) < maxBuffer {
+			sizeAfterReading(len(in.buf))
+		}
+		time.Sleep(keepBuffer)
+		sizeAfterReading(1 + firstBuffer)
+		if size := sizeAfterReading(1); size <= smallBuffer || size >= maxBuffer {
+			t.Errorf("a buffer that has just shrunk takes %d bytes, want between %d and %d", size, smallBuffer, maxBuffer)
+		}
+	})
+}
+
+// A hookedBuffer calls during in the middle of each write.
+type hookedBuffer struct {
+	bytes.Buffer
+	during func()
+}
+
+func (b *hookedBuffer) Write(p []byte) (int, error) {
+	b.during()
+	return b.Buffer.Write(p)
+}
+
+func TestFrameQueuedDuringWriteSurvivesShrinking(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sent := &hookedBuffer{during: func() {}}
+		w := writer{w: sent}
+		write := func(frame string) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			w.out.append([]byte(frame))
+			for !w.out.empty() {
+				w.writeQueuedLocked()
+			}
+		}
+		for range 2 { // once for each of the two queues
+			write(strings.Repeat("x", 4*smallBuffer))
+		}
+		sent.Reset()
+		time.Sleep(keepBuffer)
+
+		sent.during = sync.OnceFunc(func() { w.out.append([]byte("second")) })
+		write("first,")
+		if got := sent.String(); got != "first,second" {
+			t.Errorf("wrote %q, want both frames", got)
+		}
+		if size := max(cap(w.out.buf), cap(w.spare.buf)); size > smallBuffer {
+			t.Errorf("a queue still takes %d bytes, want at most %d", size, smallBuffer)
+		}
+	})
+}
+
+func TestSlowRequestKeepsTableFromShrinking(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLink(t)
+		l.getConcurrently(1000)
+		l.trickle(time.Second)
+		l.b.get = afterLoad(2 * keepBuffer)
+		slow := newAsked("slow")
+		slow.Timeout = time.Hour
+		l.a.Ask(l.b.url, &slow.Query)
+		l.trickle(2*keepBuffer + 2*time.Second)
+		select {
+		case <-slow.done:
+			slow.wantValues(t)
+		default:
+			t.Fatal("the slow query got no answer")
+		}
+		if size := l.sizes()["the client's requests"]; size > smallBuffer {
+			t.Errorf("the table of requests still takes %d bytes after the last answer", size)
 		}
 	})
 }
