@@ -36,7 +36,7 @@ const (
 	Grace = 60 * time.Second
 
 	// MaxRecent limits the number of replaced tables that a Ring keeps. They are compacted, so each
-	// takes 128 KiB with up to 16 nodes, and 256 KiB with up to 256.
+	// takes at most 128 KiB with up to 16 nodes, 256 KiB with up to 256, and 512 KiB with more.
 	MaxRecent = 8
 
 	// NoOwner takes the place of an owner's URL if no owner can serve a key.
