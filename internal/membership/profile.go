@@ -93,7 +93,7 @@ func (g *Gossip) newMemberlistConfig(keys [][]byte) (*memberlist.Config, error) 
 		var err error
 		// The first key encrypts. Messages that none of the keys decrypts are dropped.
 		if c.Keyring, err = memberlist.NewKeyring(keys, keys[0]); err != nil {
-			return nil, fmt.Errorf("peercache: keys of gossip: %w", err)
+			return nil, fmt.Errorf("peercache: setting up gossip encryption: %w", err)
 		}
 	}
 	c.Transport = g.sockets

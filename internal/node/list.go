@@ -161,7 +161,7 @@ func (n *Node) monitorReachability() {
 			n.requests.HasReachedAnyPeer() && n.handshake.wasReached(): // both directions work
 			return "", nil
 		case !n.requests.HasReachedAnyPeer() && failure != nil:
-			return "peercache: this node reaches none of its peers at their URLs: it loads all keys itself", failure
+			return "peercache: this node cannot reach any of its peers at their URLs, so it is loading all keys itself", failure
 		case !n.requests.HasReachedAnyPeer() || time.Duration(clock.Now()-began) < peerConnectTimeout:
 			return "", membership.ErrUnknown // it is too early to tell
 		}

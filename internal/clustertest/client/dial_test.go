@@ -36,7 +36,7 @@ func TestDialRefusesMalformedArguments(t *testing.T) {
 		"has no host":            {urls: []string{"http://:7070"}},
 		"NodeOptions.Cluster":    {good, peercache.NodeOptions{Cluster: "a b"}},
 		"NodeOptions.Secret":     {good, peercache.NodeOptions{Secret: []byte("short")}},
-		"without Secret":         {good, peercache.NodeOptions{AlternateSecret: []byte(secret)}},
+		"but Secret is not":      {good, peercache.NodeOptions{AlternateSecret: []byte(secret)}},
 		"client's certificate":   {good, peercache.NodeOptions{TLS: new(tls.Config)}},
 		"accept every server":    {good, peercache.NodeOptions{TLS: &tls.Config{Certificates: make([]tls.Certificate, 1), InsecureSkipVerify: true}}},
 		"Network needs Dial":     {good, peercache.NodeOptions{Network: new(peercache.Network)}},

@@ -175,7 +175,7 @@ func TestFallbackValuesLeaveThirdOfLimitToOtherKeys(t *testing.T) {
 		stream(200, lasting(10*time.Second), func(i int) {
 			_ = others.record(func() error { return ask(t, c, fmt.Sprint(i), time.Second, new(origin).returns("v", call)) })
 			switch err := ask(t, c, "key", 0, loads.private(2*time.Second)); {
-			case errors.Is(err, peercache.ErrOverloaded) && strings.Contains(err.Error(), "171 of them") && strings.Contains(err.Error(), "MaxLoads"):
+			case errors.Is(err, peercache.ErrOverloaded) && strings.Contains(err.Error(), "171 of these functions") && strings.Contains(err.Error(), "MaxLoads"):
 				refused.Add(1)
 			case err != nil:
 				other.Store(&err)
