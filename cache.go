@@ -98,9 +98,10 @@ import (
 //
 //   - A lookup in a map with time.Time keys can fail afterwards, so use t.UTC() or t.Unix() as the
 //     key.
-//   - These fields arrive as zero: a sync.Map, a field tagged peercache:"-", and a field tagged
-//     json:"-" that is unexported or contains a pointer, map or interface.
-//   - The tag json:"-" alone does not keep a secret from peers, so use both tags.
+//   - These fields normally arrive as zero: a sync.Map, a field tagged peercache:"-", and a field
+//     tagged json:"-" that is unexported or contains a pointer, map or interface.
+//   - The tag json:"-" alone does not keep a secret from peers. Use both tags, and omit the secret
+//     in any Marshal method.
 //
 // The cache copies the keys that it keeps, so a key may refer to a buffer that you reuse. See the
 // manual for [which types a cache can hold] and [the limits on sizes].
@@ -431,7 +432,7 @@ func (c *Cache[V]) Set(ctx context.Context, key string, v V, ttl time.Duration) 
 // write may return at once and then commit after the Remove.
 //
 // If the loader computes one key from another, make [two calls]: remove the source first, and then
-// the computed key. Let the first call wait, and repeat both calls after an error.
+// the computed key. Use context.WithoutCancel for both, and repeat both after an error.
 //
 // Do not call Remove while holding a lock that [Options].OnInvalidate takes. Remove would hang,
 // even past the deadline of ctx.

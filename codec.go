@@ -29,7 +29,8 @@ import (
 // Change [Options].Version in such a deploy. The cache also does not warn if a codec other than
 // [JSON] loses a part of a value.
 //
-// The manual explains [how values are serialized] without a Codec. See also [Cache].
+// The manual explains [how values are serialized] without a Codec, and [Cache] lists the main
+// hazards.
 //
 // [how values are serialized]: https://github.com/peercache/peercache/blob/main/docs/values.md
 type Codec struct {

@@ -21,7 +21,7 @@ import "github.com/peercache/peercache/internal/admission"
 // A loader may itself call Get, and does not count as working while it waits for that nested Get
 // (see [Loader]). To keep such waiting loaders from piling up, a Limiter also bounds the loaders
 // that have started and not yet returned: at each level of nesting, it allows one more than its
-// limit. So with a Limiter of 16 and one level of nesting, up to 17 loaders work at once.
+// limit. With a Limiter of 16 and two levels, up to 17 loaders in all can work at once.
 //
 // If loaders hold a database connection during a nested Get, the connection pool therefore needs at
 // least two more connections than the limit. For each further level of nesting whose loaders also

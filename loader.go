@@ -46,10 +46,10 @@ import (
 // when the callers give up, because the next caller will want the value too. The only exception is
 // a load that is still queued during an overload, which is dropped when all its callers are gone.
 //
-// Do not use request-scoped values from ctx, such as a user or a transaction. ctx carries a
-// caller's values only if the load runs in the process of the Get or GetMany that started it. It
-// carries nothing but the span of [NodeOptions].Tracer in a load for another process, a background
-// reload, a load for Verify, a batch that serves several callers, or if Options.HideContext is set.
+// Do not use request-scoped values from ctx, such as a user or a transaction. ctx may carry the
+// values of the Get or GetMany that started the load. But it carries only the span of
+// [NodeOptions].Tracer in a load for another process, a background reload, a load for Verify or a
+// batch that serves several callers, and with Options.HideContext.
 //
 // # Nested loads
 //

@@ -164,8 +164,8 @@ type NodeOptions struct {
 	//     InsecureSkipVerify, and set ClientAuth to tls.RequireAnyClientCert.
 	//   - The version is TLS 1.3, unless MinVersion or MaxVersion is set.
 	//
-	// Certificates are checked only when a connection is opened, and it can stay open until a
-	// process leaves. For renewals, leaks, and adding TLS to a running cluster, see the
+	// Certificates are checked only on opening a connection, which can stay open until a process
+	// leaves. For renewals, leaks, and adding TLS to a running cluster, see the
 	// [guide to mutual TLS].
 	//
 	// [guide to mutual TLS]: https://github.com/peercache/peercache/blob/main/docs/security.md#mutual-tls-with-your-own-certificates
@@ -219,8 +219,8 @@ type NodeOptions struct {
 	// the mistake is fixed.
 	//
 	// The errors that Get returns are logged at level Debug at most, so log them yourself. The
-	// exceptions are panics in loaders, and faults such as a peer with a different secret or codec,
-	// which are logged at most once a minute.
+	// exceptions are panics in loaders, and faults such as a peer with a different secret or codec.
+	// Repeats of these are logged about once a minute.
 	Logger *slog.Logger
 
 	// Tracer connects the node to your distributed traces: see [Tracer]. It adds no cost to cache

@@ -53,9 +53,9 @@ type Options struct {
 	// Each element is a sentinel error or an [ErrorType], and need not be listed in Errors too. The
 	// cache treats it like ErrNotFound, even if it is wrapped. However, in every process, Get and
 	// Lookup return the listed error itself or, for an ErrorType, the loader's error of that type.
-	// The error can therefore be compared with ==, and does not match ErrNotFound. If the loader's
-	// error also wraps an element of Errors, they return an error that wraps both. GetMany silently
-	// leaves out the keys whose error is in NotFound.
+	// The error can therefore be compared with ==, and does not match ErrNotFound. GetMany silently
+	// leaves out the keys whose error is in NotFound. But if the loader's error also wraps an
+	// element of Errors, all three methods return an error that wraps both.
 	//
 	// A joined error means "not found" if any of its parts does, except in a [BatchLoader]. If a
 	// loader reads two sources, and one is down while the other lacks the row, return only the
@@ -81,7 +81,7 @@ type Options struct {
 
 	// MaxBytes limits the memory that this cache uses in this process. Default 64 MiB, or only the
 	// node's limit if [NodeOptions].MaxBytes is set. The process needs more memory than this limit,
-	// and logs a warning if its caches could outgrow its container. See the manual for
+	// and normally warns if its caches could outgrow its container. See the manual for
 	// [what an entry counts] and [how much memory the process needs].
 	//
 	// Cached errors and "not found" answers are entries too, and count against the limit.
@@ -149,8 +149,8 @@ type Options struct {
 	// socket timeout.
 	//
 	// If one process's loads are slow, misses of its keys time out in all processes, unless
-	// LoadTimeout is near your callers' deadline: it then counts as [a process whose loads fail],
-	// and its peers load those keys.
+	// LoadTimeout is near your callers' deadline. The slow process then counts as
+	// [a process whose loads fail], and its peers load those keys.
 	//
 	// [the limit for its key]: https://github.com/peercache/peercache/blob/main/docs/limits.md#concurrency
 	// [a process whose loads fail]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
@@ -190,8 +190,8 @@ type Options struct {
 	//
 	// A Get's deadline must allow more than 50 ms plus twice the duration of a load. Otherwise the
 	// Get returns the expired value even if the origin is healthy. If a request makes several Gets,
-	// their waits add up, and can use all of the request's time except the last 50 ms, so give the
-	// Gets a shorter deadline.
+	// their waits add up, and can use all of the request's time except the last 50 ms. To keep time
+	// for other work, give the Gets an earlier deadline.
 	//
 	// After a failed or slow reload, Gets may return expired values at once for about half a
 	// minute.
@@ -344,7 +344,8 @@ type Options struct {
 	//
 	// With a Client, the cache's Remove, RemovePrefix and Clear reach the service's cache of the
 	// same name, and return the errors of [Client.Remove]. If the context ends during a removal,
-	// the removal fails and may never be sent.
+	// the removal fails and may never be sent. If it ended before the call, the removal is still
+	// sent and awaited.
 	//
 	// The removals of other processes do not reach this cache, so it stores nothing, regardless of
 	// MaxBytes and Resize. Each Get, GetMany and GetOrLoad runs its own load, within the limits on

@@ -150,9 +150,9 @@ type Stats struct {
 	// [how to tell a broken process from an outage].
 	//
 	// The time starts when [the rule for such a process] begins to apply, and returns to 0 when a
-	// load succeeds, or when no load has failed for a minute. It can also rise in a healthy
-	// process: during an outage of the origin, for up to a minute afterwards, and if five or more
-	// keys fail in all processes.
+	// load succeeds, or when no load has failed for a minute. It may stay 0 until five different
+	// keys have failed. It can also rise in a healthy process: during an outage of the origin, for
+	// up to a minute afterwards, and if five or more keys fail in all processes.
 	//
 	// [the rule for such a process]: https://github.com/peercache/peercache/blob/main/docs/guarantees.md#a-process-whose-loads-fail
 	// [how to tell a broken process from an outage]: https://github.com/peercache/peercache/blob/main/docs/monitoring.md#one-process-cannot-load

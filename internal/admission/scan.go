@@ -10,9 +10,7 @@ import (
 
 // This file keeps the queues of waiting loads from growing without bound, and up to date. A timer
 // scans all queued batches periodically. It refuses those that have waited too long, and moves a
-// batch to another queue if its callers have changed. In a rare case, a Get is refused without
-// having waited: its request reaches the key's owner just as the owner gives up on loading that
-// key.
+// batch to another queue if its callers have changed.
 //
 // A batch is refused only for a wait that has actually happened, never for a predicted one. It is
 // refused if:
@@ -22,6 +20,9 @@ import (
 //     as long as its caller waits and the cache keeps starting calls.
 //   - Its callers have all gone, and its queue is overloaded.
 //   - The cache's queues hold more than MaxQueuedKeys. This is checked when a batch is submitted.
+//
+// In a rare case, a Get is refused although it has not waited itself: its request reaches the key's
+// owner just as the owner gives up on loading that key.
 //
 // A queue is overloaded if too many of its callers have recently given up. It then skips its oldest
 // batches, which are called late (order.go). The scan gives some of them a second chance: see

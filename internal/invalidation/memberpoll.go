@@ -66,9 +66,10 @@ func (p *Protocol) releaseDropped(call *acks) {
 			continue
 		}
 		if departed != nil && departed.State == peers.Left {
-			// The peer announced that it leaves, but may have been cut off before it finished, and
-			// still be serving. Its queue decides when to give up on it (see queue.leftUpTo). Other
-			// departed peers, such as those that were taken off the list, are left to the poll.
+			// The peer announced that it is leaving, but may have been cut off before it finished,
+			// and still be serving. Its queue decides when to give up on it (see queue.leftUpTo).
+			// Other departed peers, such as those that were taken off the list, are left to the
+			// poll.
 			continue
 		}
 		if p.memberPoll.noMemberKnows(awaited.peer, awaited.sentAt) {

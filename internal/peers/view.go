@@ -20,8 +20,8 @@ import (
 //     whether gossip has dropped the process, that is, has stopped reporting it.
 //   - A lost process (Lost or Silent) is a former member that stopped answering, for no known
 //     reason. It may be serving behind a partition.
-//   - A departed process (Left, Unlisted or Silent) has announced that it leaves, or was taken off
-//     the list. It is expected to stop, so a refused connection is enough to give up on it.
+//   - A departed process (Left, Unlisted or Silent) has announced that it is leaving, or was taken
+//     off the list. It is expected to stop, so a refused connection is enough to give up on it.
 //
 // Each word describes one process, but requests go to a URL, where a restart brings a new process
 // (a successor). The answer for a URL therefore depends on all its records. In the view of process A:
@@ -144,7 +144,7 @@ func latestEnded(atOneURL []*Record) (latest *Record) {
 	return latest
 }
 
-// mayBeAlive reports whether the source reports the process and it has not ended, or it is lost.
+// mayBeAlive reports whether the process is lost, or is still in the source and has not ended.
 // Processes that are Left, Unlisted or Replaced do not count, although they may still be running.
 func (r *Record) mayBeAlive() bool {
 	return r.State.isInSource() && r.State != Dead || r.State.isLost()

@@ -12,10 +12,10 @@ import (
 // A popular entry is reloaded shortly before it expires, so that its readers never miss. After it
 // expires, a value is "stale", and may be served for Config.StaleFor longer while reloads are tried
 // with exponential backoff. If those reloads fail or are slow, a peer that fetches the stale value
-// may keep it for a second, as an entry with the role StaleCopy.
+// may keep it for a second, as an entry with the role StaleCopy. A process may then see the
+// reloaded value or "not found" up to two seconds late.
 
-// These are the bounds of the backoff between failed reloads of a stale entry. If reloads fail or
-// are slow, a process may see the reloaded value or "not found" up to two seconds late.
+// These are the bounds of the backoff between failed reloads of a stale entry.
 const (
 	minReloadBackoff = 100 * time.Millisecond
 	maxReloadBackoff = 5 * time.Second
