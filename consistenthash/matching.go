@@ -5,10 +5,12 @@ import "slices"
 // This file chooses the first owner of each slot so that no node gets too many slots.
 //
 // Each slot ranks the nodes by score, and the table stores the best few as the slot's candidates
-// (see score.go). If every slot went to its best candidate, chance would give some nodes far more
-// than their share. Each node therefore has a cap, which is enforced by deferred acceptance (the
-// Gale-Shapley algorithm): a slot proposes to the nodes in the order of its ranking, and a full node
-// keeps the slots with the best scores and rejects the others.
+// (see score.go). If every slot went to its best candidate, chance would give the busiest of 100
+// nodes 10% more than its share, and the busiest of 1,000 nodes 40% more. Each node therefore has a
+// cap, which is enforced by deferred acceptance (Gale and Shapley, "College Admissions and the
+// Stability of Marriage", American Mathematical Monthly 69(1), 1962): a slot proposes to the nodes
+// in the order of its ranking, and a full node keeps the slots with the best scores and rejects the
+// others. The result does not depend on the order of the proposals.
 //
 // A rating is a score combined with the index of a node or slot. Lower ratings are better.
 

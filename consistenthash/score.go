@@ -5,12 +5,19 @@ import (
 	"slices"
 )
 
-// This file ranks the nodes for one slot (a part of the hash space) by rendezvous hashing.
+// This file ranks the nodes for one slot (a part of the hash space) by rendezvous hashing (Thaler
+// and Ravishankar, "Using Name-Based Mappings to Increase Hit Rates", IEEE/ACM Transactions on
+// Networking 6(1), 1998).
 //
-// The hashes of the node and the slot are mixed into one hash, which stands for a fraction u between
-// 0 and 1. The node's score for the slot is -log2(u)/weight, and the lowest score is the best. A
-// high mixed hash and a high weight therefore both help a node to win. Scores do not depend on zones,
-// on other slots, or on the caps that matching.go applies afterwards.
+// The hashes of the node and the slot are mixed into one hash, which stands for a fraction u
+// between 0 and 1. The node's score for the slot is -log2(u)/weight, and the lowest score is the
+// best. A high mixed hash and a high weight therefore both help a node to win. Scores do not depend
+// on zones, on other slots, or on the caps that matching.go applies afterwards.
+//
+// The score is an exponentially distributed waiting time, so the probability that a node has the
+// lowest is proportional to its weight. This is the weighted sampling of Efraimidis and Spirakis
+// (Information Processing Letters 97(5), 2006), which Schindelhauer and Schomaker use for hashing
+// (SPAA 2005).
 //
 // All machines must compute exactly the same scores, so the arithmetic is in fixed point. Nodes are
 // identified by their index in Table.nodes, and a slotHash is the hash of a slot.

@@ -20,6 +20,16 @@ import (
 //  3. Further owners are chosen, from different zones if possible (owners.go).
 //
 // Table.With, in with.go, saves most of step 1 by reusing the candidates of an existing table.
+//
+// The package does not use the better-known schemes, for these reasons:
+//
+//   - A hash ring needs about 4,000 points per node to come within 5% of a fair share, which means
+//     millions of points to search. The keys of a failed node go to only a few neighbours.
+//   - Maglev also has a flat lookup table, but it moves keys between nodes that did not change, and
+//     it has no natural second owner.
+//   - Jump hashing allows only the last node to leave.
+//   - Schemes whose state depends on the order of past joins and leaves do not work here, because
+//     processes may have seen different histories.
 
 const (
 	maxWeight = 100
