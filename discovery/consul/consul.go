@@ -65,52 +65,18 @@ func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()
 // Follow registers this process with Consul, and keeps the peers of node up to date until ctx ends.
 //
 // It registers the process with the agent that client talks to, as an instance of a service with a
-// health check. It watches the service's [healthy instances] with blocking queries, and passes each
-// change to [peercache.Node.SetPeers]. The node is always on its own peer list.
-//
-// Unrelated health checks, such as one for the machine's disk, do not affect the list, and
-// instances that are not peercache processes are ignored. Consul deregisters the instance of a
-// crashed process a minute after its health check expires. A running process that Consul does not
-// list as healthy logs a warning once a minute.
+// health check. It watches the service's [healthy instances], and passes each change to
+// [peercache.Node.SetPeers]. The node is always on its own peer list. Unrelated health checks, and
+// instances that are not peercache processes, are ignored.
 //
 // Wait for [peercache.Node.Ready] before you use the caches: until then, a Remove reaches no other
-// process. Follow first asks Consul for the peers, so the node is ready after one request, or after
-// three if it is the first process. If Consul does not answer, the node becomes ready without peers
-// after 3 seconds, or 6 at worst. The README describes what happens [while Consul is down].
-//
-// If all processes start at once, even a ready process can miss Removes for a few tenths of a
-// second, until it has found its peers.
-//
-// After a failed query, Follow pauses for at most 10 seconds before it tries again. It logs the
-// first failure and the recovery.
-//
-// If Consul loses its data, each process registers again within a third of [Options].TTL. When
-// Follow suspects such a loss, it keeps the missing peers for 90 seconds. It drops a peer sooner if
-// that peer has stopped gracefully, unless Consul has failed or lost data in the last 90 seconds.
-// If the missing peers have in fact crashed, Sets and Removes fail while Follow keeps them: for 90
-// seconds, or longer if Consul fails again.
-//
-// If only Consul's servers lost their data, the agents can take 2 minutes to restore the list, or
-// longer with over 128 machines. The cluster may then split for a while.
+// process. If Consul does not answer, the node becomes ready without peers after 3 seconds, or 6 at
+// worst. If all processes start at once, even a ready process can miss Removes for a few tenths of
+// a second.
 //
 // To stop, cancel ctx, wait for Follow to return, and then call [peercache.Node.Leave]. When ctx
-// ends, Follow deregisters the process, so that its peers know at once, and returns nil. That takes
-// at most 6 seconds, even if Consul does not answer. Run only one Follow at a time for each node.
-//
-// The client's configuration determines the token, the namespace, the partition and TLS. The README
-// lists [the rules that the token needs]. The token must stay valid until Follow returns. A query
-// waits for up to 27 seconds, so the timeouts of the client, and of any proxy in front of Consul,
-// must be at least 30 seconds.
-//
-// Consul hides the instances on machines that the token may not read. Consul 1.11 and later tell a
-// client with a token that something is hidden. Follow then warns, and acts as if Consul were down.
-// With an older Consul, or without a token, the cluster can split silently.
-//
-// A process whose token has expired cannot deregister. Consul 1.7.3 then keeps it listed, and all
-// Removes fail meanwhile. Consul 1.15 [reportedly fixes this], but we have not tested it.
-//
-// The client should talk to a single agent. Behind a load balancer over several agents, a stopped
-// process can stay listed for some seconds, and Removes fail during that time.
+// ends, Follow deregisters the process and returns nil, within 6 seconds even if Consul does not
+// answer. Run only one Follow at a time for each node.
 //
 // Follow returns an error:
 //
@@ -118,9 +84,22 @@ func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()
 //   - after its first requests to Consul, if the node cannot listen at its URL;
 //   - later, if the node leaves the cluster before ctx ends.
 //
+// Follow logs failures of Consul, and retries. The README describes what happens
+// [while Consul is down] and [when it loses its data]. In both cases, Removes can fail or miss
+// processes.
+//
+// The client's configuration determines the token, the namespace, the partition and TLS. The token
+// needs [these rules]: if it may not read all machines, the cluster can split silently. It must
+// stay valid until Follow returns, or the process cannot deregister, which can make all Removes
+// fail.
+//
+// The timeouts of the client, and of any proxy in front of Consul, must be at least 30 seconds. The
+// client should talk to a single agent. Behind a load balancer, a stopped process can stay listed
+// for some seconds, and Removes fail during that time.
+//
 // [healthy instances]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#which-instances-are-peers
-// [the rules that the token needs]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#acls
-// [reportedly fixes this]: https://github.com/hashicorp/consul/pull/16097
+// [these rules]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#acls
+// [when it loses its data]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#when-consul-loses-its-data
 // [while Consul is down]: https://github.com/peercache/peercache/blob/main/discovery/consul/README.md#when-consul-is-down
 func Follow(ctx context.Context, node *peercache.Node, client *api.Client, opts *Options) error {
 	var o Options

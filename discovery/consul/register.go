@@ -178,6 +178,9 @@ func (r *registration) heartbeat(ctx context.Context) error {
 
 // deregister removes the instance from the catalog, so that the peers drop this process at once. If
 // that fails, it logs a warning, and the peers drop the process when its TTL check expires.
+//
+// If the token has expired, Consul 1.7.3 keeps the process listed instead. Consul 1.15 reportedly
+// fixes this (https://github.com/hashicorp/consul/pull/16097), but we have not tested it.
 func (r *registration) deregister(ctx context.Context) {
 	if !r.hasTriedToRegister {
 		return

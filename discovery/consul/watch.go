@@ -52,6 +52,7 @@ const (
 
 // errFiltered means that Consul's ACLs hid some instances from an answer. Such an answer counts as
 // a failure. If this process used it, it would drop peers that the rest of the cluster still has.
+// Only Consul 1.11 and later report hidden instances, and only to a client with a token.
 var errFiltered = errors.New("the client's token may not read all instances of the service")
 
 // errStateLost is the error of a query that resync cancelled.

@@ -1,16 +1,7 @@
 // Package etcd keeps the peers of a [peercache.Node] up to date with the help of etcd.
 //
 // Each process of a cluster calls [Follow], and gets an entry in etcd under a common key prefix.
-// Follow takes three steps:
-//
-//  1. It lists all entries, and passes them to [peercache.Node.SetPeers].
-//  2. It registers the process: it writes its own entry, with a lease that it keeps alive.
-//  3. It watches the prefix for changes, starting at the revision after the list.
-//
-// After any failure it starts again at the first step. Because of this order, a process knows its
-// peers before they learn of it and send it requests. The exception is a process that finds no
-// entry when it starts. It registers at once and lists again, because other processes may be
-// starting too.
+// Follow watches that prefix, and passes its entries to [peercache.Node.SetPeers].
 //
 // Only the membership is stored in etcd, never a cached value. The cache itself detects peers that
 // do not answer.
@@ -63,7 +54,7 @@ type Options struct {
 func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()) }
 
 // Follow [registers] this process with etcd, and keeps the peers of node up to date until ctx ends.
-// Changes within about 0.2 seconds are applied together. The node is always on its own peer list.
+// The node is always on its own peer list.
 //
 // The process's entry has a key such as /peercache/http:%2F%2F10.0.0.5:7947, and a value such as
 // {"url":"http://10.0.0.5:7947","zone":"eu-1a","weight":1}.
@@ -77,12 +68,13 @@ func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()
 // ends, Follow removes the process from etcd and returns nil. The node keeps its last peer list.
 // Follow does not close the client. Run only one Follow at a time for each node.
 //
+// Follow returns an error only if a retry cannot help: node or client is nil, an option is out of
+// range, the client was closed, Join or Leave was called on the node, or the node cannot listen at
+// its URL.
+//
 // Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and
-// DialKeepAliveTimeout. The client drops a dead connection after the sum of the two. Prefer a
-// client certificate to a password. Checking a password costs etcd tens of milliseconds of CPU
-// time, and after etcd restarts, all processes log in at once and by default retry every second.
-// That can overload etcd until their leases expire. A few dozen processes per etcd core are enough
-// to cause this, and a larger cluster can keep etcd overloaded for minutes.
+// DialKeepAliveTimeout. Prefer a client certificate to [a password]: after etcd restarts, the
+// logins of a few dozen processes per core can overload it until their leases expire.
 //
 // Failures of etcd have these effects:
 //
@@ -96,18 +88,11 @@ func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()
 //   - If etcd is full or denies the write, the process stays unregistered until that is fixed. Its
 //     warning says how.
 //
-// Follow handles unexpected entries as follows:
+// If its own entry is deleted, a process registers again at once. Malformed entries are ignored. Of
+// two processes with the same URL, the later one is listed. Follow logs a warning in each of these
+// cases.
 //
-//   - If this process's entry is deleted or loses its lease, Follow logs a warning and registers
-//     again at once.
-//   - A malformed entry is ignored, with one warning for each value.
-//   - If two processes have the same URL, the later one is listed. The earlier process logs a
-//     warning, and is listed again when the later one leaves.
-//
-// Follow returns an error only if a retry cannot help: node or client is nil, an option is out of
-// range, the client was closed, Join or Leave was called on the node, or the node cannot listen at
-// its URL.
-//
+// [a password]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#passwords-and-client-certificates
 // [registers]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#registration-shutdown-and-crashes
 // [while etcd is down]: https://github.com/peercache/peercache/blob/main/discovery/etcd/README.md#when-etcd-is-down
 func Follow(ctx context.Context, node *peercache.Node, client *clientv3.Client, opts *Options) error {
