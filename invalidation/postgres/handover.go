@@ -41,7 +41,10 @@ import (
 // Nothing is missed, because the successor sees every change and migration after step 2, and the
 // predecessor sees every one before step 3. A proof contains the request's random ID, which shows
 // that it was made after that request. If a step fails or takes too long, no proof arrives, and the
-// successor clears the caches (TestCutHandoverLeavesNoOldValue).
+// successor clears the caches (TestCutHandoverLeavesNoOldValue). Step 5 waits for one cache at a
+// time, so a slow peer can make it take too long if many caches change at once. A handover works
+// even if several Followers stop at once, or if one side uses Replication and the other
+// Notifications.
 //
 // A Follower finishes step 7 as a successor before it begins step 1 as a predecessor. The proofs
 // that it gives therefore also cover the time before its turn, through its initial Clear or the

@@ -13,31 +13,22 @@
 //
 // A Follower normally starts by clearing its caches, because it does not know what changed before
 // it started. Within an [Options].Group, a Follower that stops hands over to the next one, which
-// makes that Clear unnecessary. That works even if several Followers stop at once, or if a deploy
-// switches between Replication and Notifications. The next Follower still clears all caches if:
+// makes that Clear unnecessary. The next Follower still clears all caches if:
 //
 //   - the previous Follower crashed, lost its connection, or is paused;
-//   - a peer did not acknowledge a removal, and fails again when the handover repeats it;
-//   - the handover takes over four seconds, because replication lags, the new replication slot
-//     waits for a long transaction, or the server is far away;
-//   - a peer is slow while many caches change at once, because the handover waits for their
-//     removals one cache at a time;
-//   - with [Replication], the server has no second free slot and WAL sender during the handover, or
-//     is a standby.
+//   - a peer keeps failing to acknowledge a removal, or is slow while many caches change at once;
+//   - the handover takes over four seconds, as it can if replication lags, the new replication slot
+//     waits for a long transaction, or a round trip to the server takes about 100 ms (200 ms with
+//     Notifications);
+//   - with [Replication], the server has no second free slot and WAL sender, or is a standby.
 //
 // It clears an individual cache if:
 //
-//   - the cache depends on a table that the previous Follower did not follow for that cache, or on
-//     an existing table whose set-up the previous Follower refused;
-//   - the cache is a wrapper without a Name method (see [Cache]), or shares its name with another
-//     cache of the Follower;
+//   - the previous Follower did not follow all of the cache's tables for it, or refused one;
+//   - the cache is a wrapper without a Name method (see [Cache]), or shares its name with another;
 //   - the previous Follower's removals did not reach the cache, because it has no node, has not
 //     joined yet, is in another cluster, or is beyond a network partition;
-//   - the cache is listed after one of those caches for the same table, so that its values may be
-//     computed from that cache.
-//
-// A server is too far away if a round trip takes about 100 ms with Replication, or 200 ms with
-// Notifications. On an overloaded machine, a shorter round trip can be too long.
+//   - the cache is listed after one of those caches for the same table.
 //
 // # When caches are cleared
 //
@@ -45,10 +36,8 @@
 // caches:
 //
 //   - once, when it reconnects, or starts without a successful handover;
-//   - every 10 seconds while replication lags by over 10 seconds;
-//   - every 10 seconds while it waits for a replication slot. It skips these Clears if the previous
-//     Follower of its group is still following. It also skips them if the server accepts no new
-//     connections, because the loaders might be unable to fill the caches again.
+//   - every 10 seconds while replication lags by over 10 seconds, and normally also while it waits
+//     for a replication slot.
 //
 // It clears one cache:
 //
@@ -56,46 +45,34 @@
 //     bulk update can cause that, and so can a peer that hangs (see [Table]);
 //   - for each row on which [Table].Keys or Prefixes panics, or reads a column that was not sent.
 //
-// It clears the caches of a table if a migration:
+// It clears the caches of a table, usually within a second, if a migration:
 //
 //   - replaces, renames, truncates or rewrites the table, as VACUUM FULL does;
 //   - changes its columns or partitions;
-//   - takes it out of the publication or disables its triggers, even briefly. However, it may
-//     not notice briefly disabled triggers if the statements of [Table.TriggerSQL] enable them
-//     again. Execute NOTIFY peercache afterwards, which clears the caches.
+//   - takes it out of the publication or disables its triggers. It may miss briefly disabled
+//     triggers, so execute NOTIFY peercache afterwards.
 //
-// The Follower usually notices a migration within a second. With thousands of partitions, that can
-// take up to 10 seconds.
+// With thousands of partitions, noticing a migration can take up to 10 seconds.
 //
 // # Refused set-ups
 //
 // A Follower refuses a table whose changes it would miss, at its start or later. It logs the fix,
-// and keeps following the other tables. If the refused table exists, the Follower clears its caches
-// every 10 seconds, provided that the server accepts new connections. These are the causes:
+// and keeps following the other tables. If the refused table exists, the Follower normally clears
+// its caches every 10 seconds. It refuses a table that:
 //
-//   - The table does not exist. Create it, or delete its Table.
-//   - It is a view. Follow the tables that the view reads instead.
-//   - It is a materialized view. Delete its Table, and call Clear after each refresh.
-//   - Another table INHERITS from it. Add a Table for that child, with the same Cache.
-//   - With Notifications, the triggers of the table or of a partition are missing or disabled, or
-//     were created before the table was renamed. Execute the statements of [Table.TriggerSQL].
+//   - does not exist, or is a view or a materialized view;
+//   - has a child (INHERITS) without a Table for the same Cache;
+//   - with Notifications, lacks working triggers on itself or a partition, or was renamed after
+//     they were created;
+//   - with Replication, is missing from the publication, has a row filter, or is published under
+//     the names of its partitions;
+//   - with Replication, is unlogged or foreign, or has such a partition.
 //
-// Replication has further causes. Their fixes can make updates and deletes fail, so follow
-// [the steps for publishing tables] when you apply them:
+// If the publication is missing or omits an operation, the Follower follows no table.
 //
-//   - The publication lacks the table, for example because a migration renamed another table to
-//     take its place. Execute ALTER PUBLICATION ... ADD TABLE.
-//   - The publication reports a partitioned table under the names of its partitions. Execute
-//     ALTER PUBLICATION ... SET (publish_via_partition_root).
-//   - The publication filters the table's rows. Remove the WHERE clause.
-//   - The table or a partition is unlogged or foreign. Execute ALTER TABLE ... SET LOGGED, or use
-//     Notifications.
-//
-// With Replication, the Follower reconnects after a fix. That clears all caches, possibly twice.
-//
-// If the publication is missing or omits an operation, the Follower follows no table. If it was
-// following until then, it clears the caches once. To fix a publication that omits an operation,
-// first remove its WHERE clauses and column lists, and then publish all operations.
+// Changing a publication can make updates and deletes fail, so follow
+// [the steps for publishing tables]. With Replication, the Follower reconnects after a fix, which
+// clears all caches, possibly twice.
 //
 // [The README]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md
 // [the steps for publishing tables]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#publish-the-tables
@@ -166,27 +143,23 @@ const fixGenerated = "it is a generated column, so build the keys from the colum
 // comparable, as pointers are. For a [peercache.Keyed], pass the result of its Cache method, and
 // build keys and prefixes with its Key and Prefix methods.
 //
-// The methods are called concurrently, and may be called several times for one change. To learn
-// whether an unresponsive peer has recovered, the Follower removes one key about once a second. It
-// uses a changed key if it has one, and "peercache-probe" otherwise.
+// The methods are called concurrently, and may be called several times for one change. To test
+// whether peers respond, the Follower may also remove a key again, or remove "peercache-probe".
 //
 // A wrapper around a peercache.Cache should also forward these methods, which the Followers of an
 // [Options].Group use:
 //
 //   - Name() string identifies the cache in [a handover].
-//   - Owner(key string) string shows when the removals of one Follower did not reach the cache of
-//     the next, and when a process has lost its peers. Two lone nodes with the same URL cannot be
-//     told apart, so do not give those processes a Group.
+//   - Owner(key string) string shows which processes the removals reach. Two lone nodes with the
+//     same URL cannot be told apart, so do not give those processes a Group.
 //   - HasClient() bool is needed if the cache was made with [peercache.Options].Client.
 //
 // A Follower outside the cluster should use a wrapper around a [peercache.Client], with a Name
 // method, as the Dial example does. A cache made with peercache.Options.Client works too, but each
-// handover then clears that cache in the whole cluster. If the cluster stops confirming the
-// Follower's calls, the Follower acts as if it had lost its database connection.
+// handover then clears that cache in the whole cluster.
 //
-// A panic in Remove, RemovePrefix or Clear is treated as an error: the Follower reconnects and
-// clears all its caches. It logs the stack of the first panic. Name, Owner and HasClient must not
-// panic.
+// If Remove, RemovePrefix or Clear panics, or the cluster stops confirming a Client's calls, the
+// Follower reconnects and clears all its caches. Name, Owner and HasClient must not panic.
 //
 // [a handover]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#when-a-handover-fails
 type Cache interface {
@@ -220,19 +193,15 @@ type Row func(column string) string
 // Keys and Prefixes.
 //
 // If the loader of one cache reads another cache, both need a Table for the same database table.
-// List the source first, that is, the cache that the loader reads. The Follower removes from all
-// caches at once, and then removes again from each later cache when the earlier ones are done. One
-// change may therefore cause a key of any later cache to be loaded twice. Later changes do not wait
-// for these ordered calls.
+// List the source first, that is, the cache that the loader reads. One change may cause a key of a
+// later cache to be loaded twice.
 //
 // The order applies to keys, prefixes and Clears, even between two Tables with the same Cache. It
 // does not apply among the keys and prefixes of one Table. If some entries are computed from other
 // entries of the same cache, give their keys or their prefix a separate Table, and list it later.
 //
-// While a peer fails to acknowledge removals, the Follower cannot be sure of their order. When all
-// peers acknowledge again, it repeats the removals of caches that share a table, usually within two
-// seconds. If too many have accumulated, it clears the cache instead. A process that the cluster
-// has dropped needs no repeated removals.
+// After a peer has failed to acknowledge removals, the Follower repeats those of caches that share
+// a table, to restore their order. If too many have accumulated, it clears the cache instead.
 type Table struct {
 	// Schema is the schema of the database table. Default "public".
 	Schema string
@@ -255,13 +224,10 @@ type Table struct {
 	// For a [peercache.Keyed], a key or prefix that cannot match any of its keys removes nothing.
 	// The Follower logs that once for each cache, and continues.
 	//
-	// If Keys asks for a column that the server did not send, the whole cache is cleared, and the
-	// log explains how to make the server send it. [Replication] normally does not receive
-	// generated columns, so build keys from the columns that they are computed from.
-	//
-	// If Keys panics, for example because it cannot parse the "" of a NULL, the whole cache is
-	// cleared too. Only the first panic for each table is logged, with its stack. [Stats].Clears
-	// shows whether such rows are common.
+	// If Keys panics, as it might on the "" of a NULL, or asks for a column that the server did not
+	// send, the whole cache is cleared. The log gives the cause, but only for the first panic of
+	// each table, so watch [Stats].Clears. [Replication] normally does not receive generated
+	// columns, so build keys from the columns that they are computed from.
 	//
 	// [spelling of a key]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#keys
 	Keys func(Row) []string
@@ -302,34 +268,24 @@ type Options struct {
 	// region. If [several clusters] share a name, only one of them follows the changes, and the
 	// others serve old values without a warning.
 	//
-	// When the active Follower is stopped, it hands over to a waiting one, and the caches keep their
-	// entries. A deploy therefore needs a new group name if it changes what [Table].Keys or Prefixes
-	// return, or corrects the order of the Tables. The first Follower of the new group clears the
-	// caches, and both groups follow until the last old process stops. A deploy that adds a Table
-	// needs a new name too. Otherwise nobody follows that Table while an old process is the active
-	// one, although its [Stats].Connected is true.
+	// When the active Follower is stopped, it hands over to a waiting one, and the caches keep
+	// their entries. A deploy therefore needs [a new group name] if it adds a Table, reorders them,
+	// or changes what [Table].Keys or Prefixes return. Otherwise old values can stay cached,
+	// although [Stats].Connected is true. The first Follower of the new group clears the caches.
 	//
-	// If the active Follower loses its connection, a waiting one takes over about a second later. If
-	// it is paused or its machine has vanished, the takeover happens within half a minute. Both
-	// cases count as [a handover that fails]. There is one exception: with [Notifications], the
-	// takeover can depend on a TCP timeout, so a paused Follower may not be replaced if it, or its
-	// PgBouncer, reaches PostgreSQL over a Unix socket.
+	// If the active Follower loses its connection, a waiting one takes over about a second later.
+	// If it is paused or its machine has vanished, the takeover happens within half a minute. Both
+	// cases count as [a handover that fails]. With [Notifications], a paused Follower may never be
+	// replaced if it, or its PgBouncer, reaches PostgreSQL over a Unix socket.
 	//
-	// The active Follower also gives way to a waiting one in two cases, each of which takes 5 to 15
-	// seconds:
-	//
-	//   - Its process reaches no peers, and the waiting Follower's process has other peers.
-	//   - It refuses the set-up of a table, and the waiting Follower accepts all its own tables and
-	//     does not lack peers.
-	//
-	// A process also counts as reaching no peers if its round trips to all of them take about 0.8
-	// seconds or more. During such a takeover, the server may log "canceling statement due to lock
-	// timeout", which is harmless.
+	// If the active Follower reaches no peers or refuses a table, it gives way to a waiting one
+	// that can do better, normally within 15 seconds.
 	//
 	// An advisory lock decides which Follower is active. Any role that can connect to the database
 	// could take that lock first, and so prevent all removals. [Stats].Connected is then false in
 	// every process.
 	//
+	// [a new group name]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#when-a-deploy-changes-the-rules
 	// [a handover that fails]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#when-a-handover-fails
 	// [several clusters]: https://github.com/peercache/peercache/blob/main/docs/clusters.md
 	Group string
@@ -535,11 +491,10 @@ func newFollower(config *pgx.ConnConfig, tables []Table, opts *Options) *Followe
 // If other Followers of its [Options].Group are waiting when ctx ends, Run first hands over to one
 // of them. That takes about a second, and at most five. Otherwise it returns at once.
 //
-// When it connects, Run gives each address of a host the configuration's ConnectTimeout, but at
-// most five seconds. An unreachable address can cost twice that, because it may be tried both with
-// and without TLS. If the server becomes read-only and fails the configuration's ValidateConnect,
-// Run reconnects as soon as a new connection passes that check (see [failovers and moves]). For a
-// password that expires, see the ExpiringPassword example.
+// Run gives each address of a host the configuration's ConnectTimeout, but at most five seconds. If
+// the server becomes read-only and fails the configuration's ValidateConnect, Run reconnects as
+// soon as a new connection passes that check (see [failovers and moves]). For a password that
+// expires, see the ExpiringPassword example.
 //
 // To keep the Follower's role from writing, grant it no write privileges. Do not set
 // default_transaction_read_only on the role: with target_session_attrs=read-write, Run would then

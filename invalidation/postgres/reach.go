@@ -17,7 +17,8 @@ import (
 //
 //   - With gossip, a process that is cut off drops its peers, and becomes the only owner.
 //   - With a list of peers, it keeps them as owners, but none of them acknowledges its removals.
-//     Such a period is called a silence.
+//     Such a period is called a silence. It also occurs if the round trips to all peers take about
+//     0.8 seconds or more.
 
 // A silence is a period in which no peer acknowledges removals. Its fields do not change once it is
 // stored in Follower.silence.

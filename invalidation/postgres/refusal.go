@@ -12,11 +12,13 @@ import (
 // two kinds of refusal:
 //
 //   - A fault of the server or of the whole publication is returned as a [*setupError]. It ends the
-//     connection, and Run tries again later.
+//     connection, and Run tries again later. If the Follower was following until then, it clears
+//     the caches once.
 //   - A fault of one table is recorded in the table's layout, the description that the Follower
 //     regularly reads from the system catalog (see catalog.go). The other tables are still
-//     followed. The caches of the refused table are cleared every stallTimeout instead, which limits
-//     how long they can serve old values.
+//     followed. The caches of the refused table are cleared every stallTimeout instead, which
+//     limits how long they can serve old values. These Clears are skipped while the server accepts
+//     no new connections.
 //
 // A table that does not exist is refused too, but needs no periodic Clear, because it has no rows
 // that could change. Its caches are cleared once, when it disappears.

@@ -21,7 +21,8 @@ import (
 // The Follower therefore keeps such removals in remover.unordered, and repeats them once all peers
 // acknowledge again. To find out when that is, it sends probes: a probe removes just one key from
 // each affected cache. Retrying all the removals instead would keep the healthy processes from
-// caching those keys for as long as the peer is slow.
+// caching those keys for as long as the peer is slow. The repetition usually follows within two
+// seconds of the recovery. A process that the cluster has dropped needs none.
 
 const (
 	// probeInterval is the initial delay before each probe. The value is arbitrary: a probe costs at

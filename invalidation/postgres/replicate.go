@@ -26,55 +26,30 @@ import (
 // the one that is stopping (the predecessor) and its successor both have a stream for a moment.
 
 // Replication returns a Follower that reads the changes of a publication by logical replication.
-// The publication must include all the tables, with all rows and all operations.
-//
-// Create the publication by following [the README's steps], because a published table refuses
-// UPDATE and DELETE unless it has a usable replica identity, such as a primary key that is not
-// DEFERRABLE. PostgreSQL enforces this for cascading updates and deletes too, and even if no
-// Follower is running. The Follower warns if one of its tables or their partitions has no such
-// identity, and still follows that table.
-//
-// If keys use columns outside the primary key, the table needs REPLICA IDENTITY FULL. Each update
-// then writes the whole old row to the server's log. For a row with 10 kB of text, updating a
-// counter logged 10,400 bytes instead of 170.
-//
-// Updates can also fail if a publication of the table omits columns, even a publication that the
-// Follower does not read. The README's steps have the fixes for both causes:
-//
-//   - The publication has a column list that lacks part of the replica identity. If the table or
-//     one of its partitions has REPLICA IDENTITY FULL, even a list of all columns breaks updates.
-//   - The identity includes an unpublished generated column, and the server runs PostgreSQL 18 or
-//     later. FULL includes every column, and publications omit generated columns by default. A
-//     VIRTUAL column cannot be published at all, and in those versions new generated columns are
-//     VIRTUAL unless you declare them STORED.
+// The publication must include all the tables, with all rows and all operations. Replication panics
+// for the same invalid arguments as [Notifications].
 //
 // The server needs wal_level=logical, and the user in config needs the REPLICATION attribute.
 // Create config with [pgx.ParseConfig]. It must lead to the primary server itself, not to a pooler.
 //
-// The Follower's replication slot is temporary: the server drops it when the connection ends, so
-// the slot of a process that has died never fills the server's disk. The price is a Clear after
-// each lost connection, which a permanent slot would avoid.
+// Create the publication by following [the README's steps], because publishing a table can make its
+// updates and deletes fail, even if no Follower is running. That happens if the table has no usable
+// replica identity, such as a primary key that is not DEFERRABLE, or if any publication omits a
+// column of that identity, such as a generated one. If keys use columns outside the primary key,
+// the table needs REPLICA IDENTITY FULL, with which each update logs the whole old row.
 //
-// Stop the Follower before you drop its database or upgrade the server to a new major version: its
-// slot makes DROP DATABASE fail, even WITH (FORCE), and a hosted server may refuse the upgrade.
-// [Notifications] has no slot.
+// Each active Follower needs a free WAL sender and a free replication slot, and warns if it leaves
+// too few for pg_basebackup. The slot is temporary, so a process that has died never fills the
+// server's disk, but each lost connection costs a Clear. Stop the Follower before you drop its
+// database or upgrade to a new major version, because the slot can block both.
 //
-// Each active Follower needs a free WAL sender and a free slot; max_wal_senders and
-// max_replication_slots are 10 by default. Standbys and backups need them too, so the Follower
-// warns if it leaves too few for pg_basebackup.
-//
-// The Follower never counts as a synchronous standby: no commit waits for it or succeeds because of
-// it, and its flush_lsn in pg_stat_replication is NULL. But if "*" or another entry in
-// synchronous_standby_names matches its application_name, it cannot tell the server how far it has
-// read. It then logs a warning, and reconnects after each GiB of the server's log, which clears the
-// caches.
+// The Follower never counts as a synchronous standby. But if "*" or another entry in
+// synchronous_standby_names matches its application_name, it logs a warning, and reconnects after
+// each GiB of the server's log, which clears the caches.
 //
 // While a commit waits for a synchronous standby, the removal of its keys waits too, and so do all
-// later removals. With synchronous_commit = off, a change is reported only once it is flushed.
-//
-// The manual describes how [long transactions] affect a Follower.
-//
-// Replication panics for the same invalid arguments as [Notifications].
+// later removals. With synchronous_commit = off, a change is reported only once it is flushed. The
+// manual describes how [long transactions] affect a Follower.
 //
 // [the README's steps]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#publish-the-tables
 // [long transactions]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/production.md#long-transactions

@@ -19,7 +19,8 @@ import (
 //
 // It clears them only right after the server answered a query and accepted a new connection. If the
 // database is down, the cached values may be all that the service has
-// (TestNothingIsClearedWhileServerIsDown).
+// (TestNothingIsClearedWhileServerIsDown). It also skips the Clears while the previous Follower of
+// its group is still following.
 //
 // Each Follower times its own wait, so a rollout that replaces Followers quickly delays the first
 // Clear. Old values can then last over 20 seconds.

@@ -13,7 +13,7 @@ import (
 // which the waiting Followers poll. It normally keeps the turn until it stops. But it is of little
 // use if it is isolated, meaning that its removals reach no peer, or if it refuses a table whose
 // set-up would lose changes. In those cases it asks to be replaced. A waiting Follower that can do
-// better volunteers, and the active one then gives way to it.
+// better volunteers, and the active one then gives way to it. That takes 5 to 15 seconds.
 //
 // Followers signal all this by holding shared advisory locks (see groupLock). In the table below,
 // a candidate is a Follower that can take part in a handover (see handover.go). A predecessor has
