@@ -24,6 +24,10 @@ const (
 	// usableShare is the share of a container's memory that docs/sizing.md recommends as GOMEMLIMIT.
 	usableShare = 0.9
 
+	// maxPageSize is how much a GOMEMLIMIT that equals the container's limit may seem to exceed it,
+	// because Linux rounds the limit down to whole pages.
+	maxPageSize = 64 << 10
+
 	// maxClaim caps a claim, so that sums cannot overflow if MaxBytes is math.MaxInt64 (arbitrary).
 	maxClaim = 1 << 44
 )
@@ -139,7 +143,7 @@ func fits(total, limit int64) bool {
 	}
 	gc := []metrics.Sample{{Name: "/gc/gomemlimit:bytes"}, {Name: "/gc/gogc:percent"}}
 	metrics.Read(gc)
-	if gc[0].Value.Uint64() <= uint64(limit) {
+	if gc[0].Value.Uint64() <= uint64(limit)+maxPageSize {
 		// GOMEMLIMIT limits the garbage, but cannot free what the caches hold.
 		return float64(total) <= usableShare*float64(limit)
 	}

@@ -3,6 +3,7 @@ package memlimit
 import (
 	"log/slog"
 	"runtime"
+	"runtime/debug"
 	"testing"
 	"testing/fstest"
 )
@@ -21,5 +22,20 @@ func TestClaimEndsWhenOwnerIsCollected(t *testing.T) {
 	for total != 0 {
 		runtime.GC()
 		total, _ = other.resize(0)
+	}
+}
+
+// Kubernetes can copy a container's limit into GOMEMLIMIT, while the kernel rounds it down to whole pages.
+func TestGOMEMLIMITMayEqualLimitBeforeRounding(t *testing.T) {
+	const limit = 1e9 // "1G" in a manifest
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(limit))
+	defer debug.SetGCPercent(debug.SetGCPercent(100))
+	for _, page := range []int64{4 << 10, 64 << 10} {
+		if !fits(limit/2, limit/page*page) {
+			t.Errorf("with pages of %d bytes, GOMEMLIMIT counts as too high", page)
+		}
+	}
+	if fits(limit/2, limit-1<<20) {
+		t.Error("a GOMEMLIMIT that is 1 MiB too high counts as a limit")
 	}
 }
