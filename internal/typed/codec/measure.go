@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"reflect"
 	"slices"
+	"sync/atomic"
 	"unsafe"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -120,14 +121,7 @@ func (w *measurer) value(s *shape, v reflect.Value) {
 	case arrayKind:
 		w.elements(s, v)
 	case structKind:
-		if slices.ContainsFunc(s.indirect, func(i int) bool { return !v.Field(i).IsZero() }) {
-			w.expandMessage(v)
-		}
-		for i := range s.fields {
-			if f := &s.fields[i]; f.measured && !f.shape.flat {
-				w.value(f.shape, f.of(v))
-			}
-		}
+		w.fields(s, v)
 	case pointerKind:
 		if !v.IsNil() && w.isFirstVisit(v.Pointer(), 1, s) {
 			w.Heap += allocSize(int64(s.elem.t.Size()))
@@ -146,6 +140,30 @@ func (w *measurer) value(s *shape, v reflect.Value) {
 		w.value(cmp.Or(s.partsShape(), s.elem), v)
 	}
 	w.depth--
+}
+
+// fields adds the memory that the fields of the struct v refer to.
+func (w *measurer) fields(s *shape, v reflect.Value) {
+	needsExpanding := slices.ContainsFunc(s.indirect, func(i int) bool { return !v.Field(i).IsZero() })
+	if needsExpanding {
+		w.expandMessage(v)
+	}
+	for i := range s.fields {
+		switch f := &s.fields[i]; {
+		case !f.measured || f.shape.flat:
+		case needsExpanding && f.shape.kind == pointerKind:
+			// The field may be lazy. Another reader of the message may still be decoding it, and
+			// will then try to set it with a compare-and-swap.
+			w.value(f.shape, loadAtomically(f.of(v)))
+		default:
+			w.value(f.shape, f.of(v))
+		}
+	}
+}
+
+// loadAtomically returns a copy of the addressable pointer v.
+func loadAtomically(v reflect.Value) reflect.Value {
+	return reflect.NewAt(v.Type().Elem(), atomic.LoadPointer((*unsafe.Pointer)(v.Addr().UnsafePointer())))
 }
 
 // expandMessage handles the parts of the protocol buffer message v that a walk of its Go fields

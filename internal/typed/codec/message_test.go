@@ -3,6 +3,7 @@ package codec
 import (
 	"runtime"
 	"slices"
+	"sync"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -76,6 +77,19 @@ func TestLazyFieldsAndExtensionsAreMeasured(t *testing.T) {
 			}
 			runtime.KeepAlive(messages)
 		}
+	}
+}
+
+// Reading a lazy field writes to the message, although readers need no lock. Only -race notices a fault.
+func TestLazyMessageIsMeasuredWhileOthersReadIt(t *testing.T) {
+	original := newShelf()
+	for range 200 {
+		shelf := unmarshaled(t, original)
+		var readers sync.WaitGroup
+		readers.Go(func() { noTypes.Measure(shelf, "") })
+		readers.Go(func() { noTypes.Measure(shelf, "") })
+		readers.Go(func() { shelf.GetVolume().GetPages() })
+		readers.Wait()
 	}
 }
 
