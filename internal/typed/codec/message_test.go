@@ -64,6 +64,7 @@ func TestLazyFieldsAndExtensionsAreMeasured(t *testing.T) {
 		for view, measure := range map[string]func(any, string) Size{"default": noTypes.Measure, "JSON": Measure, "codec": MeasureOpaque} {
 			measure(c.wrap(unmarshaled(t, c.message)), "") // builds the shapes
 			messages := make([]proto.Message, 16)
+			runtime.GC() // pools are emptied by the second collection
 			before, measured := liveHeap(), int64(0)
 			for i := range messages {
 				messages[i] = unmarshaled(t, c.message)
