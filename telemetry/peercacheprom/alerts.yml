@@ -10,6 +10,9 @@ groups:
       # its last value for five minutes. This rule lists the labels of the series without a sample in 75 seconds, which is a little
       # more than OpenTelemetry's default interval. Scraped targets, which have the metric "up", do get markers.
       #
+      # A running process's latest sample must never be older than that, or its alerts start over and may never fire. If Prometheus
+      # scrapes the samples from a Collector, or from another Prometheus without "up", add that scrape interval to their age.
+      #
       # Every rule and panel that reads a gauge leaves these series out. An alert that a single sample must not raise also has to
       # wait for longer than 75 seconds.
       - record: peercache:ended_series
