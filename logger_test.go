@@ -45,7 +45,7 @@ func TestNodeFollowsLaterDefaultLogger(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer func() { _ = node.Leave(context.Background()) }()
+		defer func() { _ = node.Leave(t.Context()) }()
 		if opts.Logger != nil {
 			t.Error("NewNode hands out its logger, which would call itself if it became the default")
 		}

@@ -247,7 +247,7 @@ func (c *cluster) judgeMissingPeers() {
 	slices.Sort(missing)
 	switch missing = slices.Compact(missing); {
 	case len(missing) > 0:
-		c.addProblem("%s. Caches with a PartitionTTL keep values only that long, and so load more. If nothing changes, that lasts another %s.",
+		c.addProblem("%s. Caches with a PartitionTTL keep values only that long, and so load more. If nothing changes, that lasts at least another %s.",
 			subject(missing, "is missing, and may be behind a partition", "are missing, and may be behind a partition"), age(left))
 	case len(applying) > 0:
 		c.addProblem("%s. Either a peer was missing until just now, or no seed has ever answered.",

@@ -60,7 +60,7 @@ func TestVerdictNamesTheProblem(t *testing.T) {
 			c.Nodes[1].StillAwaited, c.Nodes[2].StillAwaited = []string{"http://y"}, []string{"http://x", "http://y"}
 		},
 		"gone is missing, and may be behind a partition. Caches with a PartitionTTL keep values only that long, " +
-			"and so load more. If nothing changes, that lasts another 40 min.": func(c *cluster) {
+			"and so load more. If nothing changes, that lasts at least another 40 min.": func(c *cluster) {
 			c.Nodes[0].Stats.PeerMissing, c.Nodes[2].Stats.PeerMissing = 20*time.Minute, time.Minute
 			c.Nodes[0].MissingPeers = []report.MissingPeer{{URL: "http://gone", Left: 40 * time.Minute}}
 			c.Nodes[2].MissingPeers = []report.MissingPeer{{URL: "http://gone", Left: 39 * time.Minute}}

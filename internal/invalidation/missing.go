@@ -44,8 +44,9 @@ import (
 // A report about a member counts at once, but the receiver passes it on only after its own syncs
 // with that member have failed. Otherwise the report would circulate after the member is back.
 //
-// A process without such a cache suspects nobody, and adds nothing to its syncs. It only keeps and
-// passes on the reports of its peers, because it may create such a cache later.
+// A process without such a cache doesn't look for missing peers, so a service without the option
+// adds nothing to its syncs. But the process does follow up the reports of its peers, because it may
+// create such a cache later.
 
 const (
 	// missingTime is how long a former member counts as missing. There has to be a limit, because a
@@ -56,9 +57,7 @@ const (
 	// out a lost connection, and leaves time to ask other peers about a goodbye.
 	suspicionTime = 2 * time.Second
 
-	// longSuspicionTime replaces suspicionTime where failures are normal for a while: if this process
-	// has never met the peer, which may still be starting, or if this process has a list and is
-	// leaving. The peers' lists then lack it, so they may leave without telling it.
+	// longSuspicionTime replaces suspicionTime where failures are normal for a while. See noteFailure.
 	longSuspicionTime = peers.ListingTime
 
 	// settleTime is how long the caches stay on PartitionTTL after the last missing peer is back.
@@ -110,6 +109,7 @@ type peerID struct {
 type suspect struct {
 	verdict      verdict
 	failingSince int64 // when the first sync failed, or clock.Past if none has
+	heardAt      int64 // when a Sync from the suspect last arrived, or clock.Past
 	until        int64 // when the suspect is forgotten; moves on while it is a member
 }
 
@@ -131,6 +131,13 @@ func (m *MissingPeers) Watch(ttl time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.longestTTL = max(m.longestTTL, min(ttl, missingTime))
+}
+
+// IsWatching reports whether Watch was called.
+func (m *MissingPeers) IsWatching() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.isWatchingLocked()
 }
 
 func (m *MissingPeers) isWatchingLocked() bool { return m.longestTTL > 0 }
@@ -219,7 +226,7 @@ func (m *MissingPeers) reviewSuspectsLocked(view *peers.View, now int64) (toSync
 	for who, s := range m.suspects {
 		isLatestAtURL := view.Knows(who.url) && m.processAtLocked(view, who.url) == who
 		isMember := isLatestAtURL && view.IsMember(who.url)
-		if isMember && s.verdict != saidGoodbye {
+		if isMember {
 			s.until = clock.After(now, missingTime)
 		}
 		switch {
@@ -307,7 +314,7 @@ func (m *MissingPeers) noteFailure(peer string, err error) {
 	s := m.suspects[who]
 	refused, isRefusal := errors.AsType[*wire.RefusedError](err)
 	switch {
-	case s == nil || s.verdict != undecided && !isRefusal:
+	case s == nil:
 	case isRefusal && refused.Status == wire.Status_DRAINING:
 		if refused.Boot == who.boot || refused.Boot == 0 || who.boot == 0 {
 			s.verdict = saidGoodbye
@@ -315,7 +322,9 @@ func (m *MissingPeers) noteFailure(peer string, err error) {
 	case s.verdict == undecided:
 		s.failingSince = cmp.Or(s.failingSince, now)
 		timeout := suspicionTime
-		if who.boot == 0 || view.NeedsPolling() && !p.env.IsActive() {
+		if who.boot == 0 || // this process has never met the peer, which may still be starting
+			view.NeedsPolling() && !p.env.IsActive() || // lists lack a leaving process, so it misses goodbyes
+			clock.After(s.heardAt, suspicionTime) > now { // the peer gets through, so packets may just be lost
 			timeout = longSuspicionTime
 		}
 		if clock.After(s.failingSince, timeout) <= now {
@@ -327,6 +336,17 @@ func (m *MissingPeers) noteFailure(peer string, err error) {
 	if begins {
 		p.env.PeerMissing(m.List())
 	}
+}
+
+// serve takes in the absences in a Sync from peer, and returns those for the response.
+func (m *MissingPeers) serve(peer string, theirs []*wire.Absence) []*wire.Absence {
+	m.mu.Lock()
+	if s := m.suspects[m.processAtLocked(m.protocol.peers.View(), peer)]; s != nil {
+		s.heardAt = clock.Now()
+	}
+	m.mu.Unlock()
+	m.merge(theirs)
+	return m.absences(theirs)
 }
 
 // absences returns what this process has to report in a Sync or its response: the missing peers, and

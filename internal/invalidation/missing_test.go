@@ -79,8 +79,11 @@ func TestReportsOfFaultyPeerTakeBoundedMemoryAndTime(t *testing.T) {
 
 func FuzzAbsences(f *testing.F) {
 	for _, a := range []*wire.Absence{
-		{Url: "http://2", Boot: 2, MissingMs: 5000}, {Url: "http://1", Boot: 1, MissingMs: 1},
-		{Url: "http://3", MissingMs: math.MaxUint64}, {Url: "http://3", Boot: 3, SaidGoodbye: true}, {},
+		{Url: "http://2", Boot: 2, MissingMs: 5000},
+		{Url: "http://1", Boot: 1, MissingMs: 1},
+		{Url: "http://3", MissingMs: math.MaxUint64},
+		{Url: "http://3", Boot: 3, SaidGoodbye: true},
+		{},
 	} {
 		seed, err := proto.Marshal(&wire.Sync{Absences: []*wire.Absence{a, a}})
 		if err != nil {

@@ -541,8 +541,7 @@ func (p *Protocol) Serve(req *wire.Request, peer string) *wire.Response {
 		resp.Sync = p.log.respond(theirs, theirOutOfOrder, op.Sync.GetBootstrap())
 		resp.Sync.CatchingUp = catchingUp
 		resp.Sync.MayBeSplit = p.peers.View().MayBeSplit()
-		p.missing.merge(op.Sync.GetAbsences())
-		resp.Sync.Absences = p.missing.absences(op.Sync.GetAbsences())
+		resp.Sync.Absences = p.missing.serve(peer, op.Sync.GetAbsences())
 		p.undelivered.noteDelivered(resp.GetSync().GetDrawn())
 		p.outbox.retryNow(peer)
 

@@ -157,7 +157,7 @@ func (h *invalidationHost) PeerMissing(missing []invalidation.MissingPeer) {
 	if len(missing) > 0 {
 		attrs = []any{
 			"peer", missing[0].URL, "n", len(missing), "left", missing[0].Left.Round(time.Second),
-			"fix", "repair the network, or restart the peer at its URL; if it is gone for good, just wait",
+			"fix", "repair the network, or restart the peer at its URL; if it is gone for good, this ends an hour after it was last a member",
 		}
 	}
 	h.work.Go(func() {

@@ -75,6 +75,9 @@ func (n *Node) depart(ctx context.Context, calledAt int64) error {
 		invalidations: n.invalidations, ownTransport: n.ownTransport,
 	}
 	err := d.drain(ctx)
+	if list, ok := d.source.(listSource); ok {
+		list.sayGoodbyeToUnlisted(ctx)
+	}
 	d.finish()
 
 	if lost := n.invalidations.Undelivered(); lost > 0 && expectsOthers {

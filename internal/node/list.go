@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/peercache/peercache/internal/base/clock"
@@ -119,16 +120,34 @@ func (s listSource) sayGoodbye() {
 	ctx := s.member.work.Context()
 	for {
 		for _, url := range s.invalidations.Recipients().Peers {
-			s.member.work.Go(func() {
-				_, _ = s.member.requests.Call(ctx, url, &wire.Request{
-					Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State_GONE}},
-				})
-			})
+			s.member.work.Go(func() { s.sayGoodbyeTo(ctx, url) })
 		}
 		if clock.Sleep(ctx, goodbyeInterval) != nil {
 			return
 		}
 	}
+}
+
+// sayGoodbyeToUnlisted says goodbye to the processes that have connected to this one, but that its
+// list lacks, such as a successor that DNS has not shown here yet. With a PartitionTTL, they would
+// otherwise miss this process for an hour (TestLeaverWhoseListLacksItsSuccessorSaysGoodbye).
+func (s listSource) sayGoodbyeToUnlisted(ctx context.Context) {
+	if !s.invalidations.MissingPeers().IsWatching() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, drainTime)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, r := range s.peers.View().Candidates() {
+		wg.Go(func() { s.sayGoodbyeTo(ctx, r.URL) })
+	}
+	wg.Wait()
+}
+
+func (s listSource) sayGoodbyeTo(ctx context.Context, url string) {
+	_, _ = s.member.requests.Call(ctx, url, &wire.Request{
+		Op: &wire.Request_Announce{Announce: &wire.Announce{State: wire.State_GONE}},
+	})
 }
 
 // ApplyPeerState records a peer's goodbye for [Node.HasJustLeft]. It always returns false, because

@@ -362,6 +362,9 @@ func (v *View) DeadOrFormerMembers() iter.Seq[*Record] {
 	}
 }
 
+// Candidates returns the processes that may become members.
+func (v *View) Candidates() []*Record { return v.filter((*Record).isCandidate) }
+
 // filter returns the records of other processes for which keep returns true, sorted by URL.
 func (v *View) filter(keep func(*Record) bool) (kept []*Record) {
 	for _, records := range v.byURL {

@@ -73,7 +73,7 @@ groups:
             It misses their Removes, and so loads each value again after 10 seconds. The network has cut it off, or the
             machines of all other processes are gone, or the processes get too little CPU time: see peercache_gossip_health.
 
-      # Only a warning, because every crash raises it. A peer that stalls for some seconds does not.
+      # Only a warning, because every crash raises it. One stall of some seconds does not.
       - alert: PeercachePeerMissing
         expr: max by (job, namespace) (peercache_peer_missing_seconds unless peercache:ended_series) > 60
         labels: {severity: warning}

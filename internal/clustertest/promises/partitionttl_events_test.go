@@ -13,8 +13,8 @@ import (
 // This file makes the events of TestPartitionTTLHoldsInRandomSchedules. They all run on the test's
 // own goroutine, one after the other, but partitions, pauses and outages last into later events.
 //
-// The schedules avoid one thing that the promise excludes: a process that cannot find the cluster
-// when it starts. So a process starts only on a side that has a running peer and, if there is one,
+// The schedules avoid two things that the promise excludes. One is explained in leave. The other is a
+// process that cannot find the cluster. So a process starts only on a side that has a running peer and, if there is one,
 // the registry. A fixed list always tells it of its peers.
 
 // A splitProcess is a node of a splitTrial with its caches.
@@ -312,6 +312,11 @@ func (s *splitTrial) add(side int, predecessor *splitProcess) {
 
 // leave makes processes leave at the same time, and ends them.
 func (s *splitTrial) leave(leavers ...*splitProcess) {
+	if s.discovery == clustertest.Gossip && len(s.unwarnedStarts) > 0 {
+		// Gossip cannot introduce a new process to the other side, so an old one must have time to
+		// notice the partition, and to warn it.
+		time.Sleep(time.Until(s.unwarnedStarts[len(s.unwarnedStarts)-1].Add(strangerTime)))
+	}
 	staying := filter(s.living(), func(q *splitProcess) bool { return !slices.Contains(leavers, q) })
 	ctx, cancel := context.WithTimeout(s.t.Context(), 15*time.Second)
 	defer cancel()

@@ -215,3 +215,39 @@ func TestLargeClusterNoticesPartitionWithinSeconds(t *testing.T) {
 		}
 	})
 }
+
+// Process 0 cannot connect to anybody, and the registry drops it. Its peer can still sync with it, and
+// so misses nobody, but no longer sends it invalidations.
+func TestProcessThatOnlyReceivesConnectionsMissesItsPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var firewall clustertest.Firewall
+		s := newService(t, cachetest.NewRegistryCluster(t, 2, firewall.Guard), clustertest.ByLoader)
+		firewall.Set(0, 1, clustertest.Drop)
+		if err := s.Node(1).SetPeers(s.Node(1).Self()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		s.wantChangeSeen(1, 0)
+	})
+}
+
+// The value of a Set waits in a socket's buffer. Meanwhile a third process removes it.
+func TestValueThatPartitionHeldUpIsNotStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := cachetest.NewRegistryCluster(t, 3, nil)
+		sessions := cachetest.Caches[string](c, "sessions", nil, &peercache.Options{PartitionTTL: partitionTTL})
+		key := clustertest.OwnedBy(t, c, sessions[0], "k", 1)
+		time.Sleep(3 * time.Second) // the processes have connected
+		c.Partition([]int{0}, []int{1}, []int{2})
+		_ = sessions[0].Set(t.Context(), key, "old", time.Hour) // fails, like the Remove
+		_ = sessions[2].Remove(t.Context(), key)
+		time.Sleep(2 * bound)
+		c.Partition([]int{0, 1}, []int{2})
+		for range 50 {
+			time.Sleep(100 * time.Millisecond)
+			if v, ok := sessions[1].Peek(key); ok {
+				t.Fatalf("the owner has %q", v)
+			}
+		}
+	})
+}

@@ -127,14 +127,13 @@ func (s *service) wantFullTTL(nodes ...int) {
 }
 
 // add starts a process with the cache, on the side that Partition has not named.
-func (s *service) add(d clustertest.Discovery) int {
+func (s *service) add(d clustertest.Discovery) {
 	i := s.Add()
 	s.caches()
 	<-s.Node(i).Ready()
 	if d == clustertest.Registry {
 		time.Sleep(time.Second) // until the others list it
 	}
-	return i
 }
 
 // leave shuts a process down gracefully. Its address then vanishes, as that of a pod does.
