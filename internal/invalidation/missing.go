@@ -53,9 +53,10 @@ const (
 	// lost machine looks like a partition. An hour leaves time for a repair (arbitrary).
 	missingTime = time.Hour
 
-	// suspicionTime is how long syncs with a peer must keep failing before it is missing. That rides
-	// out a lost connection, and leaves time to ask other peers about a goodbye.
+	// A peer is missing once its syncs have kept failing for suspicionTime, at least minFailures times.
+	// That leaves time to ask other peers about a goodbye, and rides out moderate packet loss.
 	suspicionTime = 2 * time.Second
+	minFailures   = 5
 
 	// longSuspicionTime replaces suspicionTime where failures are normal for a while. See noteFailure.
 	longSuspicionTime = peers.ListingTime
@@ -108,7 +109,9 @@ type peerID struct {
 // A suspect is a process that may be missing.
 type suspect struct {
 	verdict      verdict
+	failures     int   // how many syncs have failed while it was undecided
 	failingSince int64 // when the first sync failed, or clock.Past if none has
+	failedAt     int64 // when failures last grew
 	heardAt      int64 // when a Sync from the suspect last arrived, or clock.Past
 	until        int64 // when the suspect is forgotten; moves on while it is a member
 }
@@ -183,7 +186,11 @@ func (m *MissingPeers) check() {
 	}
 	slices.Sort(toSync)
 	for _, peer := range slices.Compact(toSync) {
-		p.env.Go(func() { _ = p.antiEntropy.sync(peer) }) // noteSync gets the result
+		p.env.Go(func() { // noteSync gets the results
+			if p.antiEntropy.sync(peer) != nil && clock.Sleep(p.env.Context(), wire.MaxRedialPause) == nil {
+				_ = p.antiEntropy.sync(peer)
+			}
+		})
 	}
 }
 
@@ -320,6 +327,9 @@ func (m *MissingPeers) noteFailure(peer string, err error) {
 			s.verdict = saidGoodbye
 		}
 	case s.verdict == undecided:
+		if clock.After(s.failedAt, wire.MaxRedialPause) <= now { // concurrent syncs fail together
+			s.failures, s.failedAt = s.failures+1, now
+		}
 		s.failingSince = cmp.Or(s.failingSince, now)
 		timeout := suspicionTime
 		if who.boot == 0 || // this process has never met the peer, which may still be starting
@@ -327,7 +337,7 @@ func (m *MissingPeers) noteFailure(peer string, err error) {
 			clock.After(s.heardAt, suspicionTime) > now { // the peer gets through, so packets may just be lost
 			timeout = longSuspicionTime
 		}
-		if clock.After(s.failingSince, timeout) <= now {
+		if s.failures >= minFailures && clock.After(s.failingSince, timeout) <= now {
 			s.verdict = missing
 		}
 	}
