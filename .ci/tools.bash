@@ -8,6 +8,9 @@ postgresql() { command -v initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb
 # has_ip reports whether the program ip is there. Only root is sure to have its directory in PATH.
 has_ip() { PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null; }
 
+# has_nft does the same for the program nft.
+has_nft() { PATH=$PATH:/usr/sbin:/sbin command -v nft >/dev/null; }
+
 # debian_tools installs missing programs from Debian.
 debian_tools() {
 	local missing=() server=()
@@ -23,6 +26,7 @@ debian_tools() {
 	command -v promtool >/dev/null || server+=(prometheus)
 	command -v chromium >/dev/null || server+=(chromium)
 	has_ip || server+=(iproute2)
+	has_nft || server+=(nftables) # Debian does not enable its service
 	if ((${#missing[@]} + ${#server[@]} == 0)); then
 		echo 'all are installed'
 		return
@@ -91,6 +95,11 @@ note_missing_servers() {
 		not_tested "examples/service in containers with two networks, which needs iproute2, $why"
 	elif ! unshare --map-root-user --mount --net true 2>/dev/null; then
 		not_tested 'examples/service in containers with two networks, because this user may not make namespaces'
+	fi
+	if ! has_ip || ! has_nft; then
+		not_tested "PartitionTTL behind a real firewall, which needs iproute2 and nftables, $why"
+	elif ! unshare --map-root-user --net true 2>/dev/null; then
+		not_tested 'PartitionTTL behind a real firewall, because this user may not make namespaces'
 	fi
 	postgresql || not_tested "invalidation/postgres and examples/postgres with a real PostgreSQL, $why"
 }

@@ -7,4 +7,5 @@ func init() {
 	children["busy"] = runBusy
 	children["changing"] = runMember
 	children["descriptors"] = runShortOfDescriptors
+	children["service"] = runService
 }
