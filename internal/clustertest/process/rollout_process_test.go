@@ -22,6 +22,8 @@ type process struct {
 	version version
 	last    node.Reply
 
+	hasMissedPeer bool // some reply had a positive PeerMissing
+
 	cmd     *exec.Cmd
 	stdin   io.WriteCloser
 	replies *json.Decoder
@@ -52,6 +54,7 @@ func (p *process) call(req node.Request) (map[string]string, error) {
 		return nil, fmt.Errorf("%s at %s: no reply: %w", req.Op, p, err)
 	}
 	p.last = reply
+	p.hasMissedPeer = p.hasMissedPeer || reply.Stats.PeerMissing > 0
 	if reply.Err != "" {
 		return nil, fmt.Errorf("%s at %s: %s", req.Op, p, reply.Err)
 	}

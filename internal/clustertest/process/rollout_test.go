@@ -72,7 +72,7 @@ func rollFrom(t *testing.T, release string) {
 	}
 }
 
-// repeatAfterStalls runs a test in a new cluster with the program, limits and secret of setUp.
+// repeatAfterStalls runs a test in a new cluster with the program, limits, secret and env of setUp.
 //
 // On an overloaded machine a peer may be silent for 300 ms. Then keys are rightly loaded
 // again, and a Set may act as a Remove. Only a rollout in which the nodes have counted such
@@ -107,6 +107,7 @@ type rollout struct {
 	limits  limits // of the released version
 	cluster string
 	secret  string
+	env     []string // further environment variables of all processes
 
 	members []*process // the oldest first
 	left    []*process
@@ -166,6 +167,11 @@ func (r *rollout) begin() error {
 	if err := r.start(released); err != nil {
 		return err
 	}
+	return r.fill()
+}
+
+// fill loads the entries. The cluster must have only one process.
+func (r *rollout) fill() error {
 	keys := r.newKeys()
 	r.loads += int64(len(keys))
 	values, err := r.readEverywhere(node.GetMany, node.NoCopies, keys)
@@ -231,7 +237,7 @@ func (r *rollout) spawn(v version, env ...string) (*process, error) {
 		cmd = exec.CommandContext(r.t.Context(), r.program)
 	}
 	cmd.Env = append(cmd.Environ(), node.EnvCluster+"="+r.cluster, node.EnvSecret+"="+r.secret)
-	cmd.Env = append(cmd.Env, env...)
+	cmd.Env = slices.Concat(cmd.Env, r.env, env)
 	cmd.Stderr = r.t.Output()
 	p, err := startProcess(v, cmd)
 	if err == nil {

@@ -29,6 +29,10 @@ const (
 	EnvCluster = "PEERCACHE_TEST_RELEASE_CLUSTER"
 	EnvSecret  = "PEERCACHE_TEST_RELEASE_SECRET"
 	EnvLogin   = "PEERCACHE_TEST_RELEASE_LOGIN" // if it is set, the process answers its peers 401 until RemoveLogin
+
+	// If EnvPartitionTTL is set, the caches NoCopies, Copies and Typed have a PartitionTTL of a second, if
+	// the library has that option.
+	EnvPartitionTTL = "PEERCACHE_TEST_RELEASE_PARTITION_TTL"
 )
 
 // The names of the caches. Their loader never returns the same value twice, so each load shows.
@@ -77,6 +81,7 @@ type Op string
 const (
 	Report       Op = "Report"
 	Join         Op = "Join"
+	SetPeers     Op = "SetPeers"
 	Leave        Op = "Leave"
 	Owner        Op = "Owner"
 	Peek         Op = "Peek"
@@ -102,6 +107,7 @@ const BrokenText = "password authentication failed"
 type Request struct {
 	Op     Op
 	Seeds  []string // of Join
+	Peers  []string // of SetPeers: their URLs
 	Cache  string
 	Keys   []string
 	Value  string        // of Set
@@ -159,17 +165,22 @@ func run(ctx context.Context) error {
 	if p.node, err = peercache.NewNode("http://"+l.Addr().String(), opts); err != nil {
 		return err
 	}
+	guarded := func(copyTTL time.Duration) *peercache.Options {
+		opts := &peercache.Options{Node: p.node, CopyTTL: copyTTL}
+		if os.Getenv(EnvPartitionTTL) != "" {
+			setIfKnown(opts, "PartitionTTL", time.Second)
+		}
+		return opts
+	}
 	p.caches = map[string]*peercache.Cache[string]{
-		NoCopies: peercache.New(NoCopies, p.load, &peercache.Options{Node: p.node, CopyTTL: -1}),
-		Copies:   peercache.New(Copies, p.load, &peercache.Options{Node: p.node, CopyTTL: time.Hour}),
+		NoCopies: peercache.New(NoCopies, p.load, guarded(-1)),
+		Copies:   peercache.New(Copies, p.load, guarded(time.Hour)),
 		Stale:    peercache.New(Stale, p.load, &peercache.Options{Node: p.node, MaxTTL: 100 * time.Millisecond, StaleFor: time.Hour}),
 	}
 	waiting := &peercache.Options{Node: p.node, MaxTTL: 100 * time.Millisecond, StaleFor: time.Hour}
-	if field := reflect.ValueOf(waiting).Elem().FieldByName("StaleWait"); field.IsValid() {
-		field.SetInt(int64(time.Second))
-	}
+	setIfKnown(waiting, "StaleWait", time.Second)
 	p.caches[Waiting] = peercache.New(Waiting, p.load, waiting)
-	p.typed = peercache.New(Typed, loadRecord, &peercache.Options{Node: p.node, CopyTTL: time.Hour})
+	p.typed = peercache.New(Typed, loadRecord, guarded(time.Hour))
 	mux := http.NewServeMux()
 	p.hasLogin.Store(os.Getenv(EnvLogin) != "")
 	pattern, handler := p.node.Handler()
@@ -192,6 +203,13 @@ func run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// setIfKnown sets an option, unless the library is a release that lacks it.
+func setIfKnown(opts *peercache.Options, name string, d time.Duration) {
+	if field := reflect.ValueOf(opts).Elem().FieldByName(name); field.IsValid() {
+		field.SetInt(int64(d))
+	}
 }
 
 // A watchedListener counts the answers with the verdict KEEPS_FAILING of v0.6.0. No statistic of that release tells of them.
@@ -259,6 +277,12 @@ func (p *program) call(ctx context.Context, req Request) (results map[string]str
 		return nil, nil
 	case Join:
 		return nil, p.node.Join(ctx, req.Seeds...)
+	case SetPeers:
+		var peers []peercache.Peer
+		for _, url := range req.Peers {
+			peers = append(peers, peercache.Peer{URL: url})
+		}
+		return nil, p.node.SetPeers(peers...)
 	case Leave:
 		return nil, p.node.Leave(ctx)
 	case GetMany:
