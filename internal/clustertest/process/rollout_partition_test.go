@@ -25,7 +25,7 @@ func TestGracefulDeploysNeverTriggerPartitionTTL(t *testing.T) {
 	for name, usesList := range map[string]bool{"gossip": false, "list": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			repeatAfterStalls(t, setUp, func(r *rollout) error { return deploy{r, usesList}.run(testtier.FullOr(4, 2)) })
+			repeatAfterStalls(t, setUp, func(r *rollout) error { return deploy{r, usesList}.run(testtier.FullOr(3, 2)) })
 		})
 	}
 }

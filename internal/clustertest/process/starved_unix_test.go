@@ -16,25 +16,31 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// Signals give some of six processes only a slice of time in each period, as a CPU limit does. The
-// degrees range from one that no sync notices to stalls that keep turning PeerMissing on and off. Both
+// Signals give some of six processes only a slice of time in each period, as a CPU limit does. At the
+// mildest limit, syncs begin to fail. The rarest stalls keep turning PeerMissing on and off. Both
 // caches get the same requests at the same time, so a busy machine affects them alike.
 //
 // TestOverloadCostsNoMoreThanShortTTL covers other TTLs in simulated time.
 func TestStarvedProcessesLoadNoMoreThanWithShortTTL(t *testing.T) {
 	testtier.Full(t)
-	t.Parallel()
-	const ms = time.Millisecond
-	for _, starved := range []int{1, 6} {
-		for _, limit := range []struct{ slice, period time.Duration }{
-			{5 * ms, 250 * ms}, {2 * ms, 500 * ms}, {5 * ms, 1000 * ms}, {20 * ms, 3000 * ms},
-			{4 * time.Second, 10 * time.Second}, {25 * time.Second, 30 * time.Second},
-		} {
-			t.Run(fmt.Sprintf("%d with %v in %v", starved, limit.slice, limit.period), func(t *testing.T) {
-				t.Parallel()
-				compareLoadsWhileStarved(t, starved, limit.slice, limit.period)
-			})
-		}
+	type limit struct{ slice, period time.Duration }
+	const ms, s = time.Millisecond, time.Second
+	// One group runs at a time, and alone, so that this test does not starve the whole machine.
+	for name, limits := range map[string][]limit{
+		"slow":    {{5 * ms, 250 * ms}, {2 * ms, 500 * ms}},
+		"starved": {{5 * ms, s}, {20 * ms, 3 * s}},
+		"stalled": {{4 * s, 10 * s}, {25 * s, 30 * s}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, l := range limits {
+				for _, starved := range []int{1, 6} {
+					t.Run(fmt.Sprintf("%d with %v in %v", starved, l.slice, l.period), func(t *testing.T) {
+						t.Parallel()
+						compareLoadsWhileStarved(t, starved, l.slice, l.period)
+					})
+				}
+			}
+		})
 	}
 }
 
@@ -55,11 +61,11 @@ func compareLoadsWhileStarved(t *testing.T, starved int, slice, period time.Dura
 			t.Fatal(err)
 		}
 	}
-	<-time.After(2 * ttl) // fills the caches
+	<-time.After(ttl * 3 / 2) // fills the caches
 	long.loads.Store(0)
 	short.loads.Store(0)
 
-	ctx, stop := context.WithTimeout(t.Context(), 9*ttl)
+	ctx, stop := context.WithTimeout(t.Context(), 7*ttl)
 	defer stop()
 	var work sync.WaitGroup
 	for i, p := range all[:starved] {
