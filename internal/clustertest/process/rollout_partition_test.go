@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/peercache/peercache/internal/clustertest"
 	"github.com/peercache/peercache/internal/clustertest/process/node"
 	"github.com/peercache/peercache/internal/testtier"
 )
@@ -25,7 +26,15 @@ func TestGracefulDeploysNeverTriggerPartitionTTL(t *testing.T) {
 	for name, usesList := range map[string]bool{"gossip": false, "list": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			repeatAfterStalls(t, setUp, func(r *rollout) error { return deploy{r, usesList}.run(testtier.FullOr(3, 2)) })
+			repeatAfterStalls(t, setUp, func(r *rollout) error {
+				// A stall can make a Remove time out although no node counts a silent peer or a pause.
+				delays := clustertest.WatchDelays()
+				err := deploy{r, usesList}.run(testtier.FullOr(3, 2))
+				if delays() >= 300*time.Millisecond {
+					r.ownStalls++
+				}
+				return err
+			})
 		})
 	}
 }

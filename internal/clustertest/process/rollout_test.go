@@ -116,6 +116,8 @@ type rollout struct {
 	keys    int               // made so far
 	loads   int64             // expected so far, of all processes
 	moves   map[move]int      // entries that had to be sent
+
+	ownStalls int64 // stalls that the test has noticed in its own process
 }
 
 // An entry is loaded once, by the first process, and then only moves.
@@ -517,7 +519,7 @@ func (r *rollout) stalls() (n int64) {
 	for _, p := range slices.Concat(r.left, r.members) {
 		n += p.last.Stats.Timeouts + p.last.Stats.Pauses
 	}
-	return n
+	return n + r.ownStalls
 }
 
 // await repeats a check until it passes, for 30 seconds at most. The usual wait is half a second.
