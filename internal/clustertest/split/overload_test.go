@@ -139,8 +139,10 @@ func overloadRun(t *testing.T, ttl time.Duration, trouble overloadTrouble) overl
 			trouble.run(ctx, c, i)
 		})
 	}
-	// An onset loads each key once more. That is much in a short time, so the comparison covers many TTLs.
-	time.Sleep(max(time.Minute, 12*ttl).Truncate(trouble.period) + trouble.period)
+	// An onset loads each key once more, and the first two onsets can come close together. That is much
+	// in a short time, so the comparison covers many TTLs, and more of them if the trouble is rare.
+	during := max(time.Minute, 12*ttl, min(12*trouble.period, 30*ttl))
+	time.Sleep(during.Truncate(trouble.period) + trouble.period)
 	result := overloadResult{long.loads.Load(), short.loads.Load(), onsets.Load()}
 	stop()
 	work.Wait()
