@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"github.com/hashicorp/consul/api"
-
 	"github.com/peercache/peercache"
-	"github.com/peercache/peercache/discovery/consul"
 	"github.com/peercache/peercache/discovery/internal/registrytest"
+
+	"github.com/peercache/peercache/discovery/consul"
 )
 
 // A failingTransport calls itself for each request, and then fails the request.
@@ -32,8 +32,11 @@ func TestFollowLogsToLaterDefaultLogger(t *testing.T) {
 	}
 	node := offline(t, urlA, peercache.NodeOptions{})
 	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- consul.Follow(ctx, node, client, nil) }()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = consul.Follow(ctx, node, client, nil) // only its log matters
+	}()
 	defer func() {
 		cancel()
 		<-done
