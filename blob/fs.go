@@ -52,8 +52,8 @@ const (
 //
 // [os.DirFS] follows symbolic links that lead out of the directory, so use it only for files that
 // you trust. The FS of an [os.Root] refuses such links, but serves the old files forever after a
-// deploy has replaced the directory or switched a link to it. To avoid both, open a Root for each
-// call, as [the example] does.
+// deploy has replaced the directory, or has pointed a link such as "current" at a new one. To avoid
+// both problems, open a Root for each call, as [the example] does.
 //
 // The source is local (see [Options].Local). Processes share the chunks of the versions that they
 // have in common.

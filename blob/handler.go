@@ -79,9 +79,10 @@ const (
 // panics with [http.ErrAbortHandler], so that the client gets an error. Without an [http.Server],
 // it just returns.
 //
-// A middleware that recovers from panics should pass this panic on. If one swallows it, or replaces
-// the request's context with an unrelated one, each wrapper of the ResponseWriter needs an Unwrap
-// method (see [http.ResponseController]). Otherwise a truncated download can look complete.
+// A middleware that recovers from panics should pass this panic on. If any middleware swallows it,
+// or replaces the request's context with an unrelated one, each wrapper of the ResponseWriter needs
+// an Unwrap method (see [http.ResponseController]). Otherwise a truncated download can look
+// complete.
 func (c *Cache) Handler() http.Handler { return c.handler }
 
 // A handler implements both Cache.Handler and Cache.SandboxedHandler.

@@ -67,7 +67,8 @@ const (
 // The version of a file is its strong ETag. Without one, it is the file's size and Last-Modified,
 // and without those, a hash of its content. nginx and Apache make their ETags from the size and the
 // time too. If new content gets the same version, readers may get old chunks, or a mix, until you
-// remove the file from the cache. See [how to replace a file safely].
+// remove the file from the cache. See [how to replace a file safely]. If a version is made from a
+// placeholder time (see [FS]), the file is downloaded again after each TTL: see [Info].Guessed.
 //
 // Reads fail if mirrors behind one URL give a file different versions, or if a server sends no
 // strong ETag and the current time as Last-Modified. In the second case, delete that header at the

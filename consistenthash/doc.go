@@ -21,9 +21,10 @@
 // to its weight. When a node leaves, its slots are spread over the remaining nodes. When it
 // returns, it gets exactly those slots back.
 //
-// No node owns more than 1.05 times its fair share, or 1.15 times if that share is below 256 slots.
-// With up to 30 nodes of equal weight, these caps rarely matter, and adding or removing nodes moves
-// hardly more slots than necessary. With more nodes, it moves somewhat more.
+// Apart from rounding, no node owns more than 1.05 times its fair share, or 1.15 times if that
+// share is below 256 slots. With up to 30 nodes of equal weight, these caps rarely matter, and
+// adding or removing nodes moves hardly more slots than necessary. With more nodes, it moves
+// somewhat more.
 //
 // # Compatibility
 //

@@ -379,7 +379,7 @@ func (c *Cache[V]) PeekTerms(key string, now int64) (v V, expires int64, ok bool
 //   - Concurrent calls took all the space that was made for the entry. This requires an extreme
 //     number of concurrent calls.
 //
-// Each Set also removes a few expired entries, so they do not stay forever.
+// Each Set also checks a few other entries, and removes those that have expired.
 func (c *Cache[V]) Set(key string, now int64, v V, t Terms) bool {
 	bytes := charge(key, t.Size)
 	if !c.fits(bytes, t) || t.Expires <= now {

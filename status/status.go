@@ -22,7 +22,7 @@
 //   - the origin (the loader's data source) is far slower than usual;
 //   - a process that the cluster has dropped still serves;
 //   - a Remove or Set has returned a PartialError within the last 5 seconds;
-//   - a process has logged a warning within the last 90 seconds.
+//   - a process has logged one of peercache's warnings within the last 90 seconds.
 //
 // The verdict also names a process whose loads are far slower than the others', but the cluster
 // then still counts as healthy.

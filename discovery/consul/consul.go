@@ -89,9 +89,8 @@ func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()
 // processes.
 //
 // The client's configuration determines the token, the namespace, the partition and TLS. The token
-// needs [these rules]: if it may not read all machines, the cluster can split silently. It must
-// stay valid until Follow returns, or the process cannot deregister, which can make all Removes
-// fail.
+// needs [these rules]: if it cannot read all machines, the cluster can split silently. If the token
+// expires before Follow returns, the process cannot deregister, which can make all Removes fail.
 //
 // The timeouts of the client, and of any proxy in front of Consul, must be at least 30 seconds. The
 // client should talk to a single agent. Behind a load balancer, a stopped process can stay listed

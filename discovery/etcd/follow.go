@@ -73,8 +73,9 @@ func (o *Options) logger() *slog.Logger { return cmp.Or(o.Logger, slog.Default()
 // its URL.
 //
 // Give the client all etcd servers as Endpoints, and set both DialKeepAliveTime and
-// DialKeepAliveTimeout. Prefer a client certificate to [a password]: after etcd restarts, the
-// logins of a few dozen processes per core can overload it until their leases expire.
+// DialKeepAliveTimeout. Prefer a client certificate to [a password]: after etcd restarts, all
+// processes log in at once, which can overload it until their leases expire. A few dozen processes
+// per etcd core are enough for that.
 //
 // Failures of etcd have these effects:
 //

@@ -172,6 +172,6 @@ func (e events) NotifyAlive(n *memberlist.Node) error {
 // The errors of NotifyAlive. memberlist logs them after the name of the process.
 var (
 	errTooLong = errors.New("its name or metadata is too long")
-	errEvicted = errors.New("it was declared dead and cannot refute that, so it must wait until all members have forgotten it")
+	errEvicted = errors.New("it was declared dead and cannot refute that, so it must wait until all members have forgotten its death")
 	errTooMany = fmt.Errorf("there are %d others", consistenthash.MaxNodes)
 )

@@ -75,7 +75,7 @@ func completeUserConfig(c *tls.Config) (*tls.Config, error) {
 		return nil, errAnyServer
 	case c.GetConfigForClient != nil:
 		return nil, errors.New("peercache: NodeOptions.TLS sets GetConfigForClient, which is not supported: " +
-			"to change certificates or trust at run time, use GetCertificate and VerifyConnection")
+			"to change certificates or trust at run time, use GetCertificate, GetClientCertificate and VerifyConnection")
 	// The configuration is valid. A client must always present a certificate, and the remaining
 	// question is who verifies it.
 	case c.ClientCAs == nil,

@@ -24,8 +24,9 @@
 //
 // It clears an individual cache if:
 //
-//   - the previous Follower did not follow all of the cache's tables for it, or refused one;
-//   - the cache is a wrapper without a Name method (see [Cache]), or shares its name with another;
+//   - the previous Follower lacked one of the cache's Tables, or refused its set-up;
+//   - the cache is a wrapper without a Name method (see [Cache]), or shares its name with another
+//     cache of the Follower;
 //   - the previous Follower's removals did not reach the cache, because it has no node, has not
 //     joined yet, is in another cluster, or is beyond a network partition;
 //   - the cache is listed after one of those caches for the same table.
@@ -50,7 +51,7 @@
 //   - replaces, renames, truncates or rewrites the table, as VACUUM FULL does;
 //   - changes its columns or partitions;
 //   - takes it out of the publication or disables its triggers. It may miss briefly disabled
-//     triggers, so execute NOTIFY peercache afterwards.
+//     triggers, so execute NOTIFY peercache afterwards, which clears the caches.
 //
 // With thousands of partitions, noticing a migration can take up to 10 seconds.
 //
@@ -150,8 +151,9 @@ const fixGenerated = "it is a generated column, so build the keys from the colum
 // [Options].Group use:
 //
 //   - Name() string identifies the cache in [a handover].
-//   - Owner(key string) string shows which processes the removals reach. Two lone nodes with the
-//     same URL cannot be told apart, so do not give those processes a Group.
+//   - Owner(key string) string shows whether two Followers share a cluster, and when a process has
+//     lost its peers. Two lone nodes with the same URL cannot be told apart, so do not give those
+//     processes a Group.
 //   - HasClient() bool is needed if the cache was made with [peercache.Options].Client.
 //
 // A Follower outside the cluster should use a wrapper around a [peercache.Client], with a Name
@@ -193,15 +195,17 @@ type Row func(column string) string
 // Keys and Prefixes.
 //
 // If the loader of one cache reads another cache, both need a Table for the same database table.
-// List the source first, that is, the cache that the loader reads. One change may cause a key of a
-// later cache to be loaded twice.
+// List the source first, that is, the cache that the loader reads. The Follower removes from each
+// later cache again when the earlier ones are done, so one change may cause a key to be loaded
+// twice.
 //
 // The order applies to keys, prefixes and Clears, even between two Tables with the same Cache. It
 // does not apply among the keys and prefixes of one Table. If some entries are computed from other
 // entries of the same cache, give their keys or their prefix a separate Table, and list it later.
 //
-// After a peer has failed to acknowledge removals, the Follower repeats those of caches that share
-// a table, to restore their order. If too many have accumulated, it clears the cache instead.
+// While a peer fails to acknowledge removals, their order is not guaranteed. When all peers
+// acknowledge again, the Follower repeats the removals of caches that share a table. If too many
+// have accumulated, it clears the cache instead.
 type Table struct {
 	// Schema is the schema of the database table. Default "public".
 	Schema string
@@ -225,9 +229,9 @@ type Table struct {
 	// The Follower logs that once for each cache, and continues.
 	//
 	// If Keys panics, as it might on the "" of a NULL, or asks for a column that the server did not
-	// send, the whole cache is cleared. The log gives the cause, but only for the first panic of
-	// each table, so watch [Stats].Clears. [Replication] normally does not receive generated
-	// columns, so build keys from the columns that they are computed from.
+	// send, the whole cache is cleared. Each cause is logged only once for a table, so watch
+	// [Stats].Clears. [Replication] normally does not receive generated columns, so build keys from
+	// the columns that they are computed from.
 	//
 	// [spelling of a key]: https://github.com/peercache/peercache/blob/main/invalidation/postgres/README.md#keys
 	Keys func(Row) []string
@@ -269,7 +273,7 @@ type Options struct {
 	// others serve old values without a warning.
 	//
 	// When the active Follower is stopped, it hands over to a waiting one, and the caches keep
-	// their entries. A deploy therefore needs [a new group name] if it adds a Table, reorders them,
+	// their entries. A deploy therefore needs [a new group name] if it adds or reorders Tables,
 	// or changes what [Table].Keys or Prefixes return. Otherwise old values can stay cached,
 	// although [Stats].Connected is true. The first Follower of the new group clears the caches.
 	//
