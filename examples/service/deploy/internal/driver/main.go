@@ -105,12 +105,7 @@ func (d *driver) writeRow(_ http.ResponseWriter, r *http.Request) {
 
 // run sends the load until the pod ends. It begins with the first pod that is ready, as the requests of users would.
 func (d *driver) run() {
-	for {
-		if status, _, _ := d.send(http.MethodGet, "/healthz", ""); status == http.StatusOK {
-			break
-		}
-		time.Sleep(readInterval)
-	}
+	d.awaitService()
 	for i := range writers {
 		go d.keepChanging("changing-"+strconv.Itoa(i), math.MaxInt)
 	}
@@ -118,6 +113,16 @@ func (d *driver) run() {
 		if keys := d.keys.Load(); keys > 0 {
 			go d.readConstant(rand.N(keys))
 		}
+	}
+}
+
+// awaitService returns when the service's address leads to a pod. kube-proxy arranges that some time after the pod is ready.
+func (d *driver) awaitService() {
+	for {
+		if status, _, _ := d.send(http.MethodGet, "/healthz", ""); status == http.StatusOK {
+			return
+		}
+		time.Sleep(readInterval)
 	}
 }
 
@@ -150,6 +155,7 @@ func (d *driver) readChanging(id string, confirmed int) {
 
 // fill causes one load for each key if the pods form one cluster, and more if they do not.
 func (d *driver) fill(keys int64) {
+	d.awaitService()
 	for i := range keys {
 		d.write(constant(i), 1)
 		for range 3 {
