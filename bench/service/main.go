@@ -55,7 +55,8 @@
 //
 // To measure the memory of a service that has run for days, pass -history 45000 -settle 80s. The earlier changes fill
 // peercache's log of invalidations, which then stays full. The wait outlasts what a process keeps for only a minute: the
-// tombstones of those changes, and the ownership tables from the cluster's start.
+// tombstones of those changes, and the ownership tables from the cluster's start. Let the rounds
+// last for over a minute too, so that the processes hold as many tombstones as they usually would.
 //
 // With -together, no store's timers run outside its turn, so a short run is enough. But the sum of "busy cores" over
 // all rows, with the service without a cache, has to stay well below the number of cores. Where it cannot, take many
@@ -127,10 +128,10 @@
 // The first command, which has 4 processes and 1% writes, also gave these results:
 //
 //	store      loads per 100 Gets  answered in-process  stale reads per million  added memory
-//	peercache  1.0                 97%                  0                        110 MiB
-//	redis-csc  1.0                 95%                  29                       113 MiB
-//	redis      1.1                 0%                   0                        28 MiB
-//	otter      3.8                 96%                  57                       90 MiB
+//	peercache  1.0                 97%                  0                        112 MiB
+//	redis-csc  1.0                 95%                  29                       120 MiB
+//	redis      1.1                 0%                   0                        22 MiB
+//	otter      3.8                 96%                  57                       98 MiB
 //
 // The stale reads of otter and redis-csc happen while a removal is still on its way.
 //
@@ -141,15 +142,22 @@
 // The fifth command, which has 2% writes, also gave these results:
 //
 //	store      loads per 100 Gets  answered in-process  stale reads per million  added memory
-//	peercache  2.0                 67%                  0                        233 MiB
-//	redis-csc  1.7                 64%                  29                       121 MiB
-//	redis      1.7                 0%                   5,188                    74 MiB
-//	otter      29                  71%                  0                        156 MiB
-//
-// In the fourth and fifth commands, peercache's memory can include up to 15 MiB per process for the
-// tables that assign keys to processes, because old tables are left over from starting the cluster.
+//	peercache  2.0                 67%                  0                        204 MiB
+//	redis-csc  1.7                 64%                  29                       155 MiB
+//	redis      1.7                 0%                   5,188                    73 MiB
+//	otter      29                  71%                  0                        170 MiB
 //
 // In the sixth command, peercache added 75 µs per request, redis-csc 38 µs, and redis 136 µs.
+//
+// All figures for memory, on that page and above, come from the following commands. They correspond to the first,
+// second, fourth and fifth. The fourth takes two commands, because its stores would exhaust the cores together.
+//
+//	days='-secret -starts 3 -history 45000 -settle 80s -together -rounds 1 -time 70s'
+//	make bench-service FLAGS="$days -mib 16 -workloads fits -processes 4 -rate 1000 -warm 5000"
+//	make bench-service FLAGS="$days -mib 16 $stores -workloads fits -processes 16 -rate 1000 -warm 5000"
+//	make bench-service FLAGS="$days -mib 4 -stores peercache,redis-csc -workloads fits -processes 16 -writes 10 -rate 2000 -warm 2000"
+//	make bench-service FLAGS="$days -mib 4 -stores redis -workloads fits -processes 16 -writes 10 -rate 2000 -warm 2000"
+//	make bench-service FLAGS="$days -mib 16 $stores -workloads cluster -processes 4 -rate 1000 -warm 40000"
 //
 // # Other published results
 //

@@ -201,6 +201,7 @@ var headlines = []struct{ readme, source, there string }{
 	{`client-side caching only (\d+)`, benchLoads, manyWrites + `.*? client-side caching \|` + skip + skip + skip + cell},
 	{`about (\S+) times its size limit`, benchMemory, figure + ` times (?:its )?MaxBytes`},
 	{`about (\S+) times if you set`, benchMemory, `\| 1\.8 \|` + cell},
+	{`about (\d+) MiB of heap`, "docs/memory.md#memory-outside-maxbytes", `about (\d+) MiB of heap`},
 
 	{`grows by about (\d+) MB`, "docs/footprint.md#binary-size", `node[^.|]*? ` + figure + ` MB`},
 	{`links (\d+) modules, (\d+) of them`, "docs/footprint.md#modules-and-licences", `(\d+) modules.*?(\d+) of `},
