@@ -18,10 +18,10 @@
 // With -settle 5m, on the machine that docs/footprint.md names, an idle process used:
 //
 //	the service              goroutines  private memory, MiB  resident memory, MiB  CPU time, % of a core
-//	without peercache        2           1                    5 (5–6)               0.0
-//	with a cache, no node    2           4                    11 (9–12)             0.0
-//	in a cluster of 3        24          10                   22 (19–24)            0.6 (0.6–0.7)
-//	in a cluster of 10       45          11                   23 (21–25)            0.6 (0.6–0.7)
+//	without peercache        2           1                    7 (5–7)               0.0
+//	with a cache, no node    2           4                    13 (11–15)            0.0
+//	in a cluster of 3        24          8                    23 (21–24)            0.3 (0.3–0.4)
+//	in a cluster of 10       45          10                   25 (23–25)            0.3
 //
 // # Compile time
 //
