@@ -81,8 +81,8 @@ func (p *planner) fillFields(s *shape) {
 			if fieldView == opaque && fate == fateUnexported {
 				fieldView = hidden
 			}
-			if fieldView == inMessage && f.Name == lazyInputField {
-				fieldView = hidden // it repeats the other fields, so it must not count as payload
+			if fieldView == inMessage && (f.Name == lazyInputField || f.Name == raceDetectorField) {
+				fieldView = hidden // these are not encoded, so they must not count as payload
 			}
 			planned.measured = (fate == fateEncoded || fate == fateUnexported) &&
 				(fieldView == opaque || !hasLock(s.t))

@@ -35,6 +35,9 @@ var (
 // from, so that it can decode a field with the option lazy when that is first read.
 const lazyInputField = "XXX_lazyUnmarshalInfo"
 
+// raceDetectorField is the field in which a generated message keeps a few bytes in builds with -race.
+const raceDetectorField = "XXX_raceDetectHookData"
+
 // isMessage reports whether values of type t are encoded as protocol buffer messages. Having the
 // methods of a message is not enough: package proto must also be able to encode the whole type.
 func isMessage(t reflect.Type) (ok bool) {
