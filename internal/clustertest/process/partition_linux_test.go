@@ -18,10 +18,10 @@ import (
 	"github.com/peercache/peercache/internal/testtier"
 )
 
-// fewSeconds is how much longer than PartitionTTL a process may serve a removed value. It is the
+// noticeTime is how much longer than PartitionTTL a process may serve a removed value. It is the
 // time that all processes need to notice a partition, because until then one can pass an old value to
 // another, which keeps it for PartitionTTL. They usually need 3 to 4 seconds, and on a busy machine 6.
-const fewSeconds = 7 * time.Second
+const noticeTime = 7 * time.Second
 
 // A firewall splits six processes into two and four. From that instant, each side keeps changing and
 // removing keys of its own, and every process keeps reading all keys. That goes on after the repair,
@@ -68,7 +68,7 @@ func checkPartition(t *testing.T, ttl time.Duration, usesList bool, rules []stri
 	})
 
 	const attempts = 3
-	limit := ttl + fewSeconds
+	limit := ttl + noticeTime
 	for attempt := 1; ; attempt++ {
 		delays := clustertest.WatchDelays()
 		oldest, err := runPartition(t, db, all, rules, 2*limit+5*time.Second)
